@@ -47,6 +47,8 @@ impl Replacement {
     /// On an I/O error. The old file remains unless the directory fsync failed. In that case `name`
     /// is the new file, but a crash could leave either.
     pub fn commit(mut self, name: &str) -> io::Result<()> {
+        // A file system may persist the rename before the data. Without this fsync, a crash could
+        // replace the old file with an empty or partial one.
         self.sync()?;
         // Close before renaming: a network file system may defer work until close.
         self.sink = None;
@@ -54,6 +56,7 @@ impl Replacement {
             self.remove();
             return Err(error);
         }
+        // Until the directory is durable, a crash can undo the rename.
         self.disk.sync_dir()
     }
 

@@ -53,8 +53,9 @@ impl FrameReader {
             .iter()
             .take_while(|frame| within_limit(frame) && within_budget(frame))
             .count();
-        if count == 0 {
-            count = self.frames.first().filter(|frame| within_limit(frame)).iter().count();
+        // A batch above the budget is read alone, or the reader would never get past it.
+        if count == 0 && self.frames.first().is_some_and(within_limit) {
+            count = 1;
         }
         self.frames.truncate(count);
         let Some(to) = self.frames.last().map(end_of) else { return Ok(from) };

@@ -14,37 +14,58 @@ const DRIFT_DIVISOR: u64 = 1000;
 #[derive(Debug, Default)]
 pub struct Freshness {
     /// The stamp whose log end has not been applied yet.
-    pending_stamp: Option<(u64, ReplOffset)>,
-    /// The clock offset measured by the lowest-latency stamp, and its arrival time.
-    best_sample: Option<(i64, Millis)>,
+    pending_stamp: Option<Stamp>,
+    /// The measurement of the lowest-latency stamp.
+    best_sample: Option<Sample>,
     /// Upper bound on how far our clock is ahead, as of the last stamp.
     clock_offset: i64,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Stamp {
+    /// The master's clock.
+    sent_ms: u64,
+    log_end: ReplOffset,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Sample {
+    /// Our clock at the stamp's arrival, minus the master's when it was sent.
+    clock_offset: i64,
+    received_at: Millis,
 }
 
 impl Freshness {
     /// Placeholder log end, sent by a master that has no lease and so may have been replaced. No
     /// log ends at this offset, and replicas of older versions treat it as already reached.
     pub const NO_LEASE: ReplOffset = ReplOffset(1);
+
     /// Records a stamp received at `now`, with the master's clock reading and log end.
     pub fn on_stamp(&mut self, now: Millis, sent_ms: u64, log_end: ReplOffset) {
         let clock_offset = now.0 as i64 - sent_ms as i64;
-        let max_offset =
-            self.best_sample.map(|(offset, at)| offset + (now.since(at).0 / DRIFT_DIVISOR) as i64);
-        self.clock_offset =
-            max_offset.map_or(clock_offset, |max_offset| max_offset.min(clock_offset));
+        // A measurement includes the stamp's delay, so each is an upper bound and the lowest is the
+        // best. An old one is loosened by the drift that is possible since.
+        self.clock_offset = match self.best_sample {
+            Some(best) => {
+                let drift_ms = (now.since(best.received_at).0 / DRIFT_DIVISOR) as i64;
+                clock_offset.min(best.clock_offset + drift_ms)
+            }
+            None => clock_offset,
+        };
         if self.clock_offset == clock_offset {
-            self.best_sample = Some((clock_offset, now));
+            self.best_sample = Some(Sample { clock_offset, received_at: now });
         }
         if log_end != Freshness::NO_LEASE {
-            self.pending_stamp.get_or_insert((sent_ms, log_end));
+            // The older stamp is kept. A replica that always lags would never reach the newest.
+            self.pending_stamp.get_or_insert(Stamp { sent_ms, log_end });
         }
     }
 
     /// Records the applied offset. If it reaches the pending stamp, returns the local time as of
     /// which the data is known to be current.
     pub fn on_applied(&mut self, end: ReplOffset) -> Option<Millis> {
-        let (sent_ms, _) = self.pending_stamp.take_if(|(_, log_end)| *log_end <= end)?;
-        Some(Millis((sent_ms as i64 + self.clock_offset).max(0) as u64))
+        let stamp = self.pending_stamp.take_if(|stamp| stamp.log_end <= end)?;
+        Some(Millis((stamp.sent_ms as i64 + self.clock_offset).max(0) as u64))
     }
 }
 

@@ -13,9 +13,9 @@ use crate::peer::{CAPA_COPY, CAPA_SLOTWARD};
 /// The identity of a managed shard's member on the replication link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Member {
-    /// The node.
+    /// Stays the same across restarts.
     pub node: NodeId,
-    /// The node's incarnation.
+    /// Tells this run of the node from earlier ones, which may have had other data.
     pub incarnation: Incarnation,
     /// The node's current shard epoch.
     pub epoch: Epoch,
@@ -26,6 +26,15 @@ impl Member {
     pub(crate) fn greeting(&self) -> String {
         format!("+SLOTWARD {} {} {}", self.node, self.incarnation.0, self.epoch)
     }
+}
+
+/// The two ends of a link in a managed shard, as the replica's topology names them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Identities {
+    /// What the replica announces.
+    pub replica: Member,
+    /// What the peer must answer with.
+    pub master: Member,
 }
 
 /// The parameters a replica sends during the handshake.
@@ -40,7 +49,7 @@ pub struct HandshakeParams {
     /// The address to announce instead of the connection's.
     pub announced_ip: Option<String>,
     /// In a managed shard, this node's identity and the expected master's.
-    pub identities: Option<(Member, Member)>,
+    pub identities: Option<Identities>,
     /// The position for a partial resync, if any.
     pub resume: Option<Resume>,
     /// This node was the master and requests a failover to the peer.
@@ -53,6 +62,10 @@ pub struct HandshakeParams {
 /// replica's version lacks them. This is the oldest version with them, so that no newer format is
 /// sent.
 const VALKEY_VERSION: &[u8] = b"9.0.0";
+
+/// The arguments of a `PSYNC` without a position. No log has this ID, so the sync is full.
+const UNKNOWN_ID: &str = "?";
+const UNKNOWN_OFFSET: &str = "-1";
 
 /// The type of sync the master granted.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -134,20 +147,14 @@ impl Handshake {
         if let Some(ip) = &params.announced_ip {
             send(ExpectedReply::Any, &[b"REPLCONF", b"ip-address", ip.as_bytes()]);
         }
-        let capabilities: [&[u8]; 9] = [
-            b"REPLCONF",
-            b"capa",
-            b"eof",
-            b"capa",
-            b"psync2",
-            b"capa",
-            CAPA_SLOTWARD,
-            b"capa",
-            CAPA_COPY,
-        ];
-        send(ExpectedReply::Any, &capabilities[..if params.is_copy_only { 9 } else { 7 }]);
+        let mut capabilities: Vec<&[u8]> =
+            vec![b"REPLCONF", b"capa", b"eof", b"capa", b"psync2", b"capa", CAPA_SLOTWARD];
+        if params.is_copy_only {
+            capabilities.extend([b"capa".as_slice(), CAPA_COPY]);
+        }
+        send(ExpectedReply::Any, &capabilities);
         send(ExpectedReply::Any, &[b"REPLCONF", b"version", VALKEY_VERSION]);
-        if let Some((member, _)) = &params.identities {
+        if let Some(Identities { replica: member, .. }) = &params.identities {
             let node = member.node.to_string();
             let incarnation = member.incarnation.0.to_string();
             let epoch = member.epoch.to_string();
@@ -183,6 +190,8 @@ impl Handshake {
             ExpectedReply::Sync => return self.on_sync(text),
             ExpectedReply::Payload => return self.on_payload(line, text).map(Some),
         }
+        // `PSYNC` is not pipelined with the rest: it makes the peer start a snapshot, or with
+        // `FAILOVER` become master, so the peer must have been checked first.
         if self.pending_replies.is_empty() {
             self.send_psync(out);
             self.pending_replies.push(ExpectedReply::Sync);
@@ -191,8 +200,11 @@ impl Handshake {
     }
 
     /// Verifies the master's identity: its address may now belong to another node or incarnation.
+    ///
+    /// Rule 9: a full sync replaces the local data. Taken from a master that has restarted empty,
+    /// it would wipe a copy that the shard needs.
     fn check_master(&self, text: String) -> Result<(), HandshakeError> {
-        let Some((_, master)) = &self.params.identities else {
+        let Some(Identities { master, .. }) = &self.params.identities else {
             return Err(HandshakeError::UnexpectedReply(text));
         };
         if text.starts_with("-STALEEPOCH") {
@@ -210,11 +222,13 @@ impl Handshake {
         let (id, offset) = match self.params.resume {
             // `PSYNC` takes the 1-based offset of the first byte needed.
             Some(resume) => (resume.id.to_string(), (resume.next.0 + 1).to_string()),
-            None => ("?".to_owned(), "-1".to_owned()),
+            None => (UNKNOWN_ID.to_owned(), UNKNOWN_OFFSET.to_owned()),
         };
-        let argv = [&b"PSYNC"[..], id.as_bytes(), offset.as_bytes(), b"FAILOVER"];
-        let count = if self.params.requests_failover { 4 } else { 3 };
-        encode_command(out, argv[..count].iter().copied());
+        let mut argv = vec![b"PSYNC".as_slice(), id.as_bytes(), offset.as_bytes()];
+        if self.params.requests_failover {
+            argv.push(b"FAILOVER");
+        }
+        encode_command(out, argv);
     }
 
     fn on_sync(&mut self, text: String) -> Result<Option<SyncGrant>, HandshakeError> {
@@ -228,6 +242,7 @@ impl Handshake {
                 self.pending_replies.push(ExpectedReply::Payload);
                 Ok(None)
             }
+            // A replica that named no position has nothing that the stream could continue.
             ["+CONTINUE", ref id @ ..] if self.params.resume.is_some() => {
                 let id = match id.first().map(|id| id.parse()) {
                     None => None,
@@ -317,7 +332,7 @@ mod tests {
         let greeting = master.greeting();
         let params = HandshakeParams {
             password: Some(b"secret".to_vec()),
-            identities: Some((member, master)),
+            identities: Some(Identities { replica: member, master }),
             resume: Some(resume()),
             ..Default::default()
         };

@@ -40,10 +40,16 @@ impl History {
     }
 
     /// Whether the position is in this history, which ends at `end`.
+    ///
+    /// This decides whether a partial resync is safe (rule 9). Only one master ever appends under
+    /// an ID, so a reader at an included position holds a prefix of this log. The offset alone
+    /// would not show that: after a failover, two nodes can have different bytes at the same
+    /// offset.
     pub fn includes(&self, position: Resume, end: ReplOffset) -> bool {
         // `next == end` is a replica that missed nothing. A replica beyond `end` has bytes we never
         // sent, so it has diverged even if its ID matches.
         let in_current = position.id == self.id && position.next <= end;
+        // Beyond the promotion, the old ID names writes of the old master that never arrived here.
         let in_previous = self
             .previous
             .is_some_and(|previous| previous.id == position.id && position.next <= previous.next);
@@ -51,6 +57,10 @@ impl History {
     }
 
     /// Promotes this node: bytes after `end` belong to the new replication ID `new_id`.
+    ///
+    /// The old master may have written beyond `end`, and may still be writing. Keeping its ID would
+    /// give one position two meanings. Only one previous ID is kept, so a replica that missed two
+    /// promotions needs a full sync.
     pub(crate) fn promote(&mut self, new_id: ReplId, end: ReplOffset) {
         assert_ne!(new_id, self.id, "a promotion must change the replication ID");
         self.previous = Some(Resume { id: self.id, next: end });
@@ -58,6 +68,9 @@ impl History {
     }
 
     /// Adopts the master's `id` after a partial resync at offset `end`.
+    ///
+    /// The master has confirmed that the bytes up to `end` are a prefix of its log, so they are
+    /// valid under both IDs. This node's own replicas can still resume with the old one.
     pub(crate) fn adopt(&mut self, id: ReplId, end: ReplOffset) {
         if id != self.id {
             self.previous = Some(Resume { id: self.id, next: end });

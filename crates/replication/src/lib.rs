@@ -25,7 +25,7 @@ pub use batch::{Batch, Target};
 pub use block::LogSlice;
 pub use frames::FrameReader;
 pub use freshness::Freshness;
-pub use handshake::{Handshake, HandshakeError, HandshakeParams, Member, SyncGrant};
+pub use handshake::{Handshake, HandshakeError, HandshakeParams, Identities, Member, SyncGrant};
 pub use history::{History, Resume};
 pub use log::{Boundary, Frame, Log, LogStatus, Retention, StreamPoint};
 pub use payload::{

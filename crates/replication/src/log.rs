@@ -4,6 +4,7 @@
 //! only once per block: the end of the log is published atomically after the bytes are stored.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{AcqRel, Acquire, Relaxed, Release, SeqCst};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
@@ -69,9 +70,9 @@ pub struct LogStatus {
 /// The stream position at which a snapshot starts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct StreamPoint {
-    /// The replication ID.
+    /// The history that `offset` counts in.
     pub id: ReplId,
-    /// The offset.
+    /// The snapshot has the effects of all bytes before this offset, and of none after it.
     pub offset: ReplOffset,
     /// The selected database, or `None` if a `SELECT` comes next.
     pub db: Option<u16>,
@@ -80,7 +81,7 @@ pub struct StreamPoint {
 /// An offset between two commands or transactions, from which the log can be parsed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Boundary {
-    /// The offset.
+    /// The first byte of the next command or transaction.
     pub offset: ReplOffset,
     /// The selected database; 0 if a `SELECT` comes next.
     pub db: u16,
@@ -121,10 +122,10 @@ pub(crate) struct State {
     frames: VecDeque<Frame>,
     /// Number of frame readers.
     frame_readers: usize,
-    /// Ranges (from, to) of control commands, sorted and disjoint.
-    control_ranges: VecDeque<(u64, u64)>,
+    /// Ranges of control commands, sorted and disjoint.
+    control_ranges: VecDeque<Range<u64>>,
     /// The latest range without data changes, including its `SELECT`.
-    idle_range: (u64, u64),
+    idle_range: Range<u64>,
     boundaries: VecDeque<Boundary>,
     /// The offset from which the next boundary is recorded.
     next_boundary: u64,
@@ -149,7 +150,7 @@ impl Log {
                 frames: VecDeque::new(),
                 frame_readers: 0,
                 control_ranges: VecDeque::new(),
-                idle_range: (0, 0),
+                idle_range: 0..0,
                 boundaries: VecDeque::new(),
                 next_boundary: 0,
                 extent: Arc::clone(&extent),
@@ -186,12 +187,15 @@ impl Log {
     /// Appends a batch, with a `SELECT` if needed, and as a transaction if it has several commands.
     /// Returns the new end offset. Does nothing if the log is inactive or the batch is empty.
     ///
-    /// Call it under the slot locks of the change.
+    /// Call it under the slot locks of the change. Otherwise two writes to one key could be logged
+    /// in another order than they ran in, and replicas would end up with another value.
     pub fn append(&self, batch: &Batch) -> ReplOffset {
         if !self.is_active() || batch.is_empty() {
             return self.end();
         }
-        if let (1, Some((db, bytes))) = (batch.len(), batch.as_single_db()) {
+        if batch.len() == 1
+            && let Some((db, bytes)) = batch.as_single_db()
+        {
             return self.append_one(db, batch.target(), bytes);
         }
         let mut state = self.state.lock();
@@ -238,6 +242,9 @@ impl Log {
 
     /// Appends the master's bytes verbatim; `db` is the database selected after them. Returns the
     /// new end offset.
+    ///
+    /// Re-encoding them could change their length, and an offset would no longer mean the same on
+    /// every node of the shard.
     pub fn append_verbatim(&self, bytes: &[u8], db: u16, target: Target) -> ReplOffset {
         let mut state = self.state.lock();
         let start = state.end;
@@ -280,12 +287,12 @@ impl Log {
         out: &mut Vec<(ReplOffset, ReplOffset)>,
     ) {
         let state = self.state.lock();
-        let index = state.control_ranges.partition_point(|(_, end)| *end <= from.0);
+        let index = state.control_ranges.partition_point(|range| range.end <= from.0);
         let overlapping =
-            state.control_ranges.range(index..).take_while(|(start, _)| *start < to.0);
+            state.control_ranges.range(index..).take_while(|range| range.start < to.0);
         out.extend(
-            overlapping.map(|(start, end)| {
-                (ReplOffset((*start).max(from.0)), ReplOffset((*end).min(to.0)))
+            overlapping.map(|range| {
+                (ReplOffset(range.start.max(from.0)), ReplOffset(range.end.min(to.0)))
             }),
         );
     }
@@ -304,6 +311,8 @@ impl Log {
             state.boundaries.push_back(state.boundary_at_end());
             state.next_boundary = state.end + BOUNDARY_BYTES;
         }
+        // The end moves once per append, so it never falls inside a command or a transaction. The
+        // release ordering lets readers copy the bytes before it without the lock.
         self.end.store(state.end, Release);
         ReplOffset(state.end)
     }
@@ -323,8 +332,8 @@ impl Log {
     /// Offset after the last data change. Only control commands follow it.
     pub fn last_write_offset(&self) -> ReplOffset {
         let state = self.state.lock();
-        let (from, to) = state.idle_range;
-        ReplOffset(if to == state.end { from } else { state.end })
+        let idle = &state.idle_range;
+        ReplOffset(if idle.end == state.end { idle.start } else { state.end })
     }
 
     /// Returns the log's state, for reporting.
@@ -371,6 +380,9 @@ impl Log {
 
     /// Resets the log to replication ID `id` at `offset` after a full sync, dropping all readers.
     /// The caller holds the worker barrier in which the keyspace is swapped.
+    ///
+    /// Neither old ID is kept: the data that they described is gone, so no reader may resume from
+    /// them.
     pub fn restart(&self, id: ReplId, offset: ReplOffset, db: Option<u16>) {
         let mut state = self.state.lock();
         state.drop_bytes();
@@ -378,7 +390,7 @@ impl Log {
         state.db = db;
         state.end = offset.0;
         state.first_offset = offset.0;
-        state.idle_range = (offset.0, offset.0);
+        state.idle_range = offset.0..offset.0;
         state.publish_extent();
         self.active.store(true, Release);
         self.publish(&mut state);
@@ -387,11 +399,15 @@ impl Log {
     // --- readers
 
     /// Attaches a reader at `from`, if the replication ID matches and the offset is still retained.
+    ///
+    /// The check and the registration share one lock, so the bytes cannot be trimmed, nor the
+    /// history replaced, in between.
     pub fn attach(self: &Arc<Log>, from: Resume) -> Option<LogReader> {
         let mut state = self.state.lock();
         let is_retained = (state.first_offset..=state.end).contains(&from.next.0);
-        if !self.is_active() || !is_retained || !state.history.includes(from, ReplOffset(state.end))
-        {
+        let is_prefix = state.history.includes(from, ReplOffset(state.end));
+        // An inactive log has missed writes, whatever its ID and offset say.
+        if !self.is_active() || !is_retained || !is_prefix {
             return None;
         }
         Some(state.attach(self, from.next.0))
@@ -495,6 +511,8 @@ impl State {
     }
 
     fn mark_end(&mut self, is_master: bool) -> StreamPoint {
+        // A reader that starts here has seen no `SELECT`, so a master emits one. A replica cannot:
+        // it must not add bytes to its master's stream.
         if is_master {
             self.db = None;
         }
@@ -506,15 +524,15 @@ impl State {
         self.store(bytes);
         self.record_frame(start, db, Target::Barrier);
         match self.control_ranges.back_mut() {
-            Some((_, end)) if *end == start => *end = self.end,
-            _ => self.control_ranges.push_back((start, self.end)),
+            Some(last) if last.end == start => last.end = self.end,
+            _ => self.control_ranges.push_back(start..self.end),
         }
     }
 
     /// Records that the bytes since this offset contain no data changes.
     fn mark_idle_since(&mut self, before: u64) {
-        let from = if self.idle_range.1 == before { self.idle_range.0 } else { before };
-        self.idle_range = (from, self.end);
+        let from = if self.idle_range.end == before { self.idle_range.start } else { before };
+        self.idle_range = from..self.end;
     }
 
     fn attach(&mut self, log: &Arc<Log>, at: u64) -> LogReader {
@@ -584,6 +602,8 @@ impl State {
         while let Some(block) = self.pop_unneeded_block() {
             spare = Some(block);
         }
+        // A reader or a `LogSlice` may still refer to the block. Its bytes may be overwritten only
+        // if nothing does.
         if let Some(mut block) = spare
             && let Some(unshared) = Arc::get_mut(&mut block)
         {
@@ -604,6 +624,8 @@ impl State {
         let lag_max =
             self.retention.reader_lag_bytes_max.map(|max| max.max(self.retention.backlog_bytes));
         let end = self.end;
+        // A slow reader is dropped, because the alternatives are to delay writes or to grow without
+        // bound.
         self.readers.retain(|reader| {
             let keep = reader.is_lag_exempt()
                 || lag_max.is_none_or(|max| end.saturating_sub(reader.position()) <= max);
@@ -619,7 +641,7 @@ impl State {
         while self.frames.front().is_some_and(|frame| frame.start.0 < oldest_end) {
             self.frames.pop_front();
         }
-        while self.control_ranges.front().is_some_and(|(_, end)| *end <= oldest_end) {
+        while self.control_ranges.front().is_some_and(|range| range.end <= oldest_end) {
             self.control_ranges.pop_front();
         }
         while self.boundaries.front().is_some_and(|boundary| boundary.offset.0 < oldest_end) {

@@ -67,6 +67,7 @@ fn major_version(text: &str) -> u32 {
 
 /// The capability that marks a copy-only replica.
 pub(crate) const CAPA_COPY: &[u8] = b"slotward-copy";
+/// The capability that tells a Slotward replica from the Valkey version that it announces.
 pub(crate) const CAPA_SLOTWARD: &[u8] = b"slotward";
 
 /// The outcome of a `REPLCONF` command.
@@ -152,6 +153,10 @@ impl Peer {
     }
 
     /// Admits a shard member only if its epoch equals ours.
+    ///
+    /// Rule 9: a replica in a newer epoch must not take the stream of a deposed master, nor renew
+    /// its lease. One in an older epoch has yet to learn of this master, and its acknowledgements
+    /// would not count (rule 8).
     fn admit(&mut self, claimed: PartialMember, local: Option<&Member>) -> Result<String, String> {
         let PartialMember { node: Some(node), incarnation: Some(incarnation), epoch: Some(epoch) } =
             claimed

@@ -31,6 +31,7 @@ pub struct StreamLimits {
 }
 
 /// In a rollback file, the annotation before a command or transaction that was part of a slot move.
+/// Replaying it would overwrite or delete keys on the slot's owner.
 pub const SLOT_MOVE_MARK: &[u8] = b"#SLOT-MOVE\r\n";
 
 /// Maximum size of one command, whose arguments are addressed with 32 bits here as on the master.
@@ -273,6 +274,8 @@ impl StreamParser {
             let Some(end) = self.next_command()? else { return Ok(false) };
             let start = std::mem::replace(&mut self.at, end);
             self.on_command(start)?;
+            // The offset advances only by whole transactions. If the link breaks inside one, the
+            // replica has applied none of it, and resumes from its `MULTI`.
             if !self.in_transaction {
                 let first = self.parsed.last().map_or(0, |parsed| parsed.commands.end);
                 self.offset += (self.at - self.start) as u64;

@@ -5,6 +5,7 @@ use std::io::{self, Read, Seek, SeekFrom, Write};
 use slotward_keyspace::EncodingLimits;
 use slotward_rdb::{Event, ReadLimits, Reader};
 
+use crate::aof::annotation::TIMESTAMP_PREFIX;
 use crate::aof::checksum::Verifier;
 use crate::aof::content::{CommandFile, has_rdb_magic, is_emptied_base};
 use crate::disk::{Disk, FileSource};
@@ -104,7 +105,10 @@ pub fn check(disk: &dyn Disk, name: &str, until: Option<i64>) -> io::Result<AofC
     let mut from = 0;
     if has_rdb_magic(&mut *source)? {
         match count_keys(source, &mut report) {
-            Ok((file, end)) => (source, from) = (file, end),
+            Ok((file, end)) => {
+                source = file;
+                from = end;
+            }
             Err(why) => {
                 report.verdict = Verdict::BadPreamble { why };
                 return Ok(report);
@@ -151,7 +155,7 @@ pub fn check(disk: &dyn Disk, name: &str, until: Option<i64>) -> io::Result<AofC
 
 /// Whether `unit` is a timestamp annotation later than `until`.
 fn is_after(unit: &[u8], until: i64) -> bool {
-    let timestamp = unit.strip_prefix(b"#TS:").map(<[u8]>::trim_ascii);
+    let timestamp = unit.strip_prefix(TIMESTAMP_PREFIX.as_bytes()).map(<[u8]>::trim_ascii);
     let timestamp = timestamp.and_then(|text| std::str::from_utf8(text).ok()?.parse().ok());
     timestamp.is_some_and(|timestamp: i64| timestamp > until)
 }
@@ -193,6 +197,8 @@ pub fn truncate_with_backup(disk: &dyn Disk, name: &str, at: u64) -> io::Result<
             read => backup.write_all(&chunk[..read])?,
         }
     }
+    // Both the backup's contents and its name must be durable before the truncation is, or a crash
+    // could leave the tail in neither file.
     backup.sync()?;
     disk.sync_dir()?;
     let mut file = disk.append(name)?;

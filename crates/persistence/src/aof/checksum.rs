@@ -11,6 +11,8 @@
 use slotward_rdb::crc64;
 use slotward_replication::Unit;
 
+use crate::aof::annotation::AT_PREFIX;
+
 const PREFIX: &str = "#CRC:";
 /// The length of the longest line.
 pub(super) const LINE_BYTES_MAX: usize = PREFIX.len() + 20 + 1 + 20 + 1 + 16 + 2;
@@ -111,7 +113,7 @@ impl Verifier {
         if is_seal(bytes) {
             return self.on_seal(bytes, unit.end.0 - bytes.len() as u64);
         }
-        self.has_unsealed_data |= !bytes.starts_with(b"#AT:");
+        self.has_unsealed_data |= !bytes.starts_with(AT_PREFIX.as_bytes());
         if self.gathered.len() + bytes.len() <= GATHER_BYTES {
             self.gathered.extend_from_slice(bytes);
         } else {
@@ -128,6 +130,9 @@ impl Verifier {
         let at = end - actual.bytes;
         match Segment::parse(line) {
             Some(stored) if stored == actual => {}
+            // Another length, or the same bytes at another place, is what removing commands by hand
+            // leaves. Such a file loads, but is not verified. Other bytes of the same length are
+            // damage.
             Some(stored) if stored.bytes != actual.bytes || stored.crc == actual.crc => {
                 self.edited_at.get_or_insert(at);
             }

@@ -16,6 +16,9 @@ use crate::replace::{Replacement, remove_leftover};
 /// A segment is sealed once it has this size, so that damage costs little of the file.
 const SEGMENT_BYTES: u64 = 1 << 20;
 
+/// A sequence number above that of any increment, for a base that replaces them all.
+const AFTER_ALL_INCREMENTS: u64 = u64::MAX;
+
 /// The manifest could not be read.
 #[derive(Debug, thiserror::Error)]
 #[allow(missing_docs)]
@@ -66,6 +69,8 @@ impl Increment {
         if self.broken {
             return Err(broken());
         }
+        // The checksum advances on a copy, so that it still matches the file if the write is rolled
+        // back.
         let mut unsealed = self.unsealed;
         parts.iter().for_each(|part| unsealed.update(part));
         let is_due = must_seal || unsealed.bytes() >= SEGMENT_BYTES;
@@ -74,6 +79,8 @@ impl Increment {
         parts.push(IoSlice::new(seal.as_bytes()));
         let bytes: usize = parts.iter().map(|part| part.len()).sum();
         if let Err(error) = write_all_vectored(&mut *self.sink, &mut parts) {
+            // Part of a command may have been written. Anything appended after it would turn a torn
+            // tail, which loading can drop, into corruption in the middle of the file.
             self.broken = self.sink.truncate(self.bytes).is_err();
             return Err(error);
         }
@@ -205,6 +212,8 @@ impl Journal {
             return Err(broken());
         }
         let result = open.sink.sync();
+        // After a failed fsync, the kernel may drop the dirty pages and report success the next
+        // time. No later fsync can vouch for this file.
         open.broken = result.is_err();
         result
     }
@@ -216,11 +225,15 @@ impl Journal {
     /// On an I/O error. The current increment stays in use unless it is broken.
     pub fn begin_increment(&mut self, head: &[u8]) -> io::Result<u64> {
         self.seal()?;
-        // Fsync first, so that a crash leaves no gap between increments.
+        // Fsync first, so that a crash leaves no gap between increments. Loading accepts a torn
+        // tail only in the last file.
         self.sync()?;
         let part = self.manifest.next_increment(&self.names);
         remove_leftover(&*self.disk, &part.name)?;
         let mut next = Increment::create(self.disk.create(&part.name)?, Some(part.sequence), head)?;
+        // The file and its name must be durable before a manifest lists it, because loading fails
+        // on a missing file. A crash before that leaves an unlisted file, which the next attempt
+        // replaces.
         next.sink.sync()?;
         self.disk.sync_dir()?;
         let mut manifest = self.manifest.clone();
@@ -233,6 +246,9 @@ impl Journal {
     }
 
     /// Starts a new AOF beside the existing one. Its base is installed later.
+    ///
+    /// The manifest does not list the new increment until then. These writes make sense only on top
+    /// of the new base, and a crash must not replay them on top of the old files.
     ///
     /// # Errors
     /// On an I/O error. No increment is open afterwards.
@@ -276,22 +292,29 @@ impl Journal {
     pub fn install_base(&mut self, base: AofPart, from: Option<u64>) -> io::Result<()> {
         let mut manifest = self.manifest.clone();
         if !self.is_provisional() {
-            manifest.replace_base(base, from.unwrap_or(u64::MAX));
+            // Either manifest loads to the same data set: the new base holds what the replaced
+            // files do, and both list the increments from `from` on.
+            manifest.replace_base(base, from.unwrap_or(AFTER_ALL_INCREMENTS));
             return self.write_manifest(manifest);
         }
         let result = self.install_provisional(manifest, base);
         if let Some(open) = &mut self.open {
+            // The increment may have been renamed already, so the installation cannot be repeated.
             open.broken |= result.is_err();
         }
         result
     }
 
+    /// Replaces the whole AOF by `base` and the provisional increment.
+    ///
+    /// The manifest is the commit point, and is written last. A crash at any earlier step leaves
+    /// the old manifest, whose files are untouched: the increment gets a name that follows theirs.
     fn install_provisional(&mut self, mut manifest: Manifest, base: AofPart) -> io::Result<()> {
         self.sync()?;
         let part = manifest.next_increment(&self.names);
         self.disk.rename(&self.names.increment_temporary(), &part.name)?;
         self.disk.sync_dir()?;
-        manifest.replace_base(base, u64::MAX);
+        manifest.replace_base(base, AFTER_ALL_INCREMENTS);
         manifest.increments.push(part.clone());
         self.write_manifest(manifest)?;
         let open = self.open.as_mut().expect("a provisional increment is open");
@@ -300,6 +323,9 @@ impl Journal {
     }
 
     /// Obsolete files that are safe to remove even if a crash follows.
+    ///
+    /// Until the manifest is durable, a crash may bring back its predecessor, which still needs
+    /// them.
     pub fn removable_files(&self) -> &[AofPart] {
         if self.is_manifest_durable { &self.manifest.history } else { &[] }
     }
@@ -321,6 +347,8 @@ impl Journal {
             file.write_all(next.render().as_bytes())?;
             file.commit(&name)
         });
+        // If only the fsync of the directory failed, the new manifest is in place, and a restart
+        // without a crash would load it. Later changes must build on that one.
         let is_visible = result.is_ok()
             || read(&*self.disk, &name).is_ok_and(|bytes| bytes == next.render().as_bytes());
         if is_visible {

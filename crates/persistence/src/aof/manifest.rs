@@ -39,7 +39,7 @@ impl FileNames {
         &self.stem
     }
 
-    /// The manifest.
+    /// The name of the manifest, which is the only file that is found without being listed.
     pub fn manifest(&self) -> String {
         format!("{}.manifest", self.stem)
     }
@@ -88,7 +88,8 @@ pub struct AofPart {
 pub struct Manifest {
     /// The base file, loaded first.
     pub base: Option<AofPart>,
-    /// Obsolete files awaiting removal.
+    /// Obsolete files awaiting removal, which Redis calls history files. They stay listed so that a
+    /// crash before their removal does not leak them.
     pub history: Vec<AofPart>,
     /// The incremental files, in load order.
     pub increments: Vec<AofPart>,

@@ -1,5 +1,6 @@
 //! The AOF: a base, the increments that follow it, and the manifest that lists them.
 
+mod annotation;
 mod check;
 mod checksum;
 mod content;
@@ -10,6 +11,7 @@ mod schedule;
 #[cfg(test)]
 mod tests;
 
+pub use annotation::{AT_PREFIX, timestamp_line};
 pub use check::{AofCheckReport, OVERLONG_COMMAND, Verdict, check, truncate_with_backup};
 pub use checksum::{BadChecksum, Segment, Verifier, is_seal};
 pub use content::{CommandFile, has_rdb_magic, is_emptied_base};

@@ -88,12 +88,8 @@ async fn load_snapshot(
         let staging = flush.then(|| thread_node.keyspace.new_staging());
         let target: &Keyspace = staging.as_ref().unwrap_or(thread_node.keyspace);
         let live = thread_node.live.load_full();
-        let loaded = load::load(
-            file,
-            (target, &live),
-            (ExpiredKeyPolicy::Keep, 2),
-            &LoadProgress::default(),
-        );
+        let loaded =
+            load::load(file, target, &live, ExpiredKeyPolicy::Keep, 2, &LoadProgress::default());
         // The receiver may have been dropped.
         let _ignored = sender.send(loaded.map(|(metadata, ..)| (metadata.functions, staging)));
     })?;

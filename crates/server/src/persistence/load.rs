@@ -29,6 +29,12 @@ const INSERT_BATCH: usize = 16 * PREFETCH_BATCH;
 /// Maximum number of skipped keys that are logged by name.
 const LOGGED_SKIPS_MAX: u64 = 10;
 
+/// The auxiliary field with the database that the stream has selected at the snapshot's offset. A
+/// replica relays its master's bytes, so no `SELECT` need follow its snapshot.
+pub(crate) const STREAM_DB_AUX: &str = "repl-stream-db";
+/// The auxiliary field in which Redis before version 7 stores a script. It occurs once per script.
+const SCRIPT_AUX: &[u8] = b"lua";
+
 /// The handling of already expired keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ExpiredKeyPolicy {
@@ -132,8 +138,10 @@ impl LoadError {
 /// source, and any bytes read past its end.
 pub(crate) fn load<R: Read>(
     source: R,
-    (keyspace, live): (&Keyspace, &LiveSettings),
-    (expired_policy, threads): (ExpiredKeyPolicy, usize),
+    keyspace: &Keyspace,
+    live: &LiveSettings,
+    expired_policy: ExpiredKeyPolicy,
+    threads: usize,
     progress: &LoadProgress,
 ) -> Result<(RdbMetadata, R, Vec<u8>), LoadError> {
     let loader = Loader {
@@ -211,7 +219,7 @@ impl<'l> Loader<'l> {
             }
             match next.map_err(|error| LoadError::Rdb { error, position })? {
                 RdbItem::RawEntries(entries) => {
-                    if let Some(entries) = try_dispatch(helpers, &mut last_helper, (db, entries)) {
+                    if let Some(entries) = try_dispatch(helpers, &mut last_helper, db, entries) {
                         // All helpers are busy.
                         self.load_chunk(db, entries)?;
                     }
@@ -231,7 +239,7 @@ impl<'l> Loader<'l> {
 
     fn on_metadata_event(&self, event: Event, metadata: &mut RdbMetadata) {
         match event {
-            Event::Aux { name, value } if name == b"lua" => metadata.scripts.push(value),
+            Event::Aux { name, value } if name == SCRIPT_AUX => metadata.scripts.push(value),
             Event::Aux { name, value } => {
                 let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
                 metadata.aux.insert(text(&name), text(&value));
@@ -366,24 +374,26 @@ impl<'l> Loader<'l> {
 fn try_dispatch(
     helpers: &[HelperQueue],
     last_helper: &mut usize,
-    chunk: (DbIndex, RawEntries),
+    db: DbIndex,
+    mut entries: RawEntries,
 ) -> Option<RawEntries> {
-    let mut chunk = chunk;
     for _ in helpers {
         *last_helper = (*last_helper + 1) % helpers.len();
-        match helpers[*last_helper].try_send(chunk) {
+        match helpers[*last_helper].try_send((db, entries)) {
             Ok(()) => return None,
-            Err(TrySendError::Full(unsent) | TrySendError::Disconnected(unsent)) => chunk = unsent,
+            Err(TrySendError::Full((_, unsent)) | TrySendError::Disconnected((_, unsent))) => {
+                entries = unsent;
+            }
         }
     }
-    Some(chunk.1)
+    Some(entries)
 }
 
 /// Parses the replication position from the auxiliary fields, if complete.
 fn parse_repl_position(aux: &BTreeMap<String, String>) -> Option<ReplicationAux> {
     let id: ReplId = aux.get("repl-id")?.parse().ok()?;
     let offset = ReplOffset(aux.get("repl-offset")?.parse().ok()?);
-    let db = aux.get("repl-stream-db").and_then(|db| db.parse().ok());
+    let db = aux.get(STREAM_DB_AUX).and_then(|db| db.parse().ok());
     Some(ReplicationAux { id, offset, db })
 }
 

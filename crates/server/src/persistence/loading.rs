@@ -26,6 +26,9 @@ use crate::services::regions::POSITIONS_AUX;
 /// Interval between progress log lines.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
+/// What `rdbchecksum no` writes in place of the checksum at the end of an RDB.
+const NO_CHECKSUM: [u8; 8] = [0; 8];
+
 /// The current or most recent load.
 #[derive(Debug, Default)]
 pub(crate) struct Loading {
@@ -130,8 +133,9 @@ pub(crate) async fn load_rdb(
     let spawned = std::thread::Builder::new().name("load".into()).spawn(move || {
         let live = thread_node.live.load_full();
         let threads = std::thread::available_parallelism().map_or(1, usize::from);
-        let target = (thread_node.keyspace, &*live);
-        let outcome = load::load(file, target, (expired_policy, threads), &thread_load.progress);
+        let keyspace = thread_node.keyspace;
+        let outcome =
+            load::load(file, keyspace, &live, expired_policy, threads, &thread_load.progress);
         // The receiver is gone if the process is shutting down.
         let _ignored = sender.send(outcome);
     });
@@ -182,7 +186,7 @@ pub(crate) async fn load_persisted(node: &Arc<Node>) -> anyhow::Result<()> {
 fn remove_temp_files(node: &Node) {
     let settings = node.live.load().settings.clone();
     let snapshots = saves::rdb_location(&settings)
-        .and_then(|(folder, _)| snapshot::remove_temp_files(&folder, settings.port));
+        .and_then(|(directory, _)| snapshot::remove_temp_files(&directory, settings.port));
     let log = if settings.appendonly { aof::remove_temp_files(&settings) } else { Ok(()) };
     let rollbacks = rollback::remove_temp_files(&settings);
     // The config and ACL files are also written through temporary files.
@@ -249,12 +253,12 @@ pub(crate) async fn load_snapshot(node: &Arc<Node>) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Whether the RDB that ends at offset `end` has a checksum. `rdbchecksum no` leaves it zero.
+/// Whether the RDB that ends at offset `end` has a checksum.
 pub(crate) fn has_checksum(file: &mut dyn FileSource, end: u64) -> io::Result<bool> {
     let mut checksum = [0; 8];
     file.seek(SeekFrom::Start(end.saturating_sub(checksum.len() as u64)))?;
     file.read_exact(&mut checksum)?;
-    Ok(checksum != [0; 8])
+    Ok(checksum != NO_CHECKSUM)
 }
 
 /// Keeps a backup of a file whose module data was skipped, since the next save would lose that
@@ -262,20 +266,20 @@ pub(crate) fn has_checksum(file: &mut dyn FileSource, end: u64) -> io::Result<bo
 ///
 /// # Errors
 /// If the backup fails. The node must not start in that case.
-pub(crate) fn back_up_original(folder: &Path, name: &str) -> anyhow::Result<()> {
-    let path = folder.join(name);
+pub(crate) fn back_up_original(directory: &Path, name: &str) -> anyhow::Result<()> {
+    let path = directory.join(name);
     let back_up = || {
         let mtime = fs::metadata(&path)?.modified()?.duration_since(UNIX_EPOCH);
         // Derive the name from the mtime, so that restarts reuse the same backup.
         let backup_name =
             format!("{name}.with-modules-{}", mtime.map_or(0, |since| since.as_secs()));
-        let backup_path = folder.join(&backup_name);
+        let backup_path = directory.join(&backup_name);
         if !backup_path.exists() && fs::hard_link(&path, &backup_path).is_err() {
             // Fall back to copying on file systems without hard links.
             fs::copy(&path, &backup_path)?;
             fs::File::open(&backup_path)?.sync_all()?;
         }
-        Folder::new(folder).sync_dir()?;
+        Folder::new(directory).sync_dir()?;
         Ok::<String, io::Error>(backup_name)
     };
     let backup_name = back_up().with_context(|| {

@@ -1,7 +1,7 @@
 //! Writes rollback files before the node discards data that no other node is known to have.
 //!
-//! **Invariant:** a function here returns `Ok` only when the file is on disk, or none is needed. After an error the
-//! caller keeps the data.
+//! **Invariant:** a function here returns `Ok` only when the file is on disk, or none is needed.
+//! After an error the caller keeps the data.
 
 use std::io::{self, BufWriter, Write};
 use std::sync::Arc;
@@ -65,11 +65,9 @@ impl MoveFilter {
             owned_slots.clone_from(&shard.slots);
             // The stored topology may be from just before a move began.
             outgoing_slots.clone_from(&shard.slots);
-            current
-                .shards
-                .get(&shard.id)
-                .into_iter()
-                .for_each(|now| outgoing_slots.remove(&now.slots));
+            if let Some(now) = current.shards.get(&shard.id) {
+                outgoing_slots.remove(&now.slots);
+            }
             for (slot, open) in
                 topology.moves.open_slots_of(shard.id).chain(current.moves.open_slots_of(shard.id))
             {
@@ -183,6 +181,7 @@ fn prepare(node: &Node, reason: &str, label: &str) -> io::Result<Option<(Arc<dyn
     }
     let path = rollback::folder(&settings);
     std::fs::create_dir_all(&path)?;
+    // The directory may be new. If a crash lost its name, it would lose the files in it too.
     Folder::new(&settings.dir).sync_dir()?;
     // Retention relies on the order of the names, even if the clock was set back.
     let created = clock::unix_now().0.max(files.last().map_or(0, |last| last.created.0 + 1));
@@ -191,8 +190,8 @@ fn prepare(node: &Node, reason: &str, label: &str) -> io::Result<Option<(Arc<dyn
 
 /// Removes temporary files left by a crash. Call this only at the start: saves run concurrently.
 pub(super) fn remove_temp_files(settings: &Settings) -> io::Result<()> {
-    let folder = Folder::new(rollback::folder(settings));
-    match super::snapshot::remove_temp_files(&folder, settings.port) {
+    let directory = Folder::new(rollback::folder(settings));
+    match super::snapshot::remove_temp_files(&directory, settings.port) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         removed => removed,
     }
@@ -216,7 +215,8 @@ fn report(node: &Node, name: &str, content: &str) {
 /// writes no file if `source` is incomplete.
 pub(crate) async fn save_commands(
     node: &Arc<Node>,
-    (cause, label): (Cause, &str),
+    cause: Cause,
+    label: &str,
     source: impl FnOnce(&Node, &mut RollbackWriter) -> anyhow::Result<bool> + Send + 'static,
 ) -> anyhow::Result<bool> {
     let node = Arc::clone(node);
@@ -238,6 +238,8 @@ pub(crate) async fn save_commands(
         };
         let is_complete = source(&node, &mut commands)?;
         let count = commands.command_count;
+        // An incomplete file is dropped, because a later attempt would find its name and take the
+        // data for saved.
         if is_complete && count > 0 {
             commands.commit(&name)?;
             report(&node, &name, &format!("{count} writes that the {successor} lacks"));
@@ -251,7 +253,7 @@ const WRITE_FAILED: &str = "cannot write a rollback file, so the data are kept (
 
 /// Writes the whole data set, with `label` in the file name.
 pub(crate) async fn save_data_set(node: &Arc<Node>, label: &str) -> anyhow::Result<()> {
-    save_keys(node, ("diverged", label), None, "of a data set that the master's replaces").await
+    save_keys(node, "diverged", label, None, "of a data set that the master's replaces").await
 }
 
 /// Writes the keys of slots that this node's shard does not own.
@@ -259,7 +261,8 @@ pub(crate) async fn save_slots(node: &Arc<Node>, slots: &SlotRanges) -> anyhow::
     let label = format!("{}-at-{}", slots.count(), node.replication.offset());
     save_keys(
         node,
-        ("slots", &label),
+        "slots",
+        &label,
         Some(slots.slots().collect()),
         "of slots that belong to other shards",
     )
@@ -273,12 +276,13 @@ pub(crate) async fn save_replaced(
     slots: &SlotRanges,
 ) -> anyhow::Result<()> {
     let slots = node.is_cluster().then(|| slots.slots().collect());
-    save_keys(node, ("region", label), slots, "that a copy from the primary region replaces").await
+    save_keys(node, "region", label, slots, "that a copy from the primary region replaces").await
 }
 
 async fn save_keys(
     node: &Arc<Node>,
-    (reason, label): (&str, &str),
+    reason: &str,
+    label: &str,
     slots: Option<Arc<[Slot]>>,
     description: &str,
 ) -> anyhow::Result<()> {

@@ -28,6 +28,8 @@ const CANCEL_POLL_INTERVAL: Duration = Duration::from_millis(10);
 const FLUSH_POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// Interval between measurements of free disk space.
 const DISK_INTERVAL: Duration = Duration::from_secs(2);
+/// The deadline of a pause that lasts until it is released, or until the process exits.
+const UNTIL_RELEASED: Millis = Millis(u64::MAX);
 const STOPPING: &str = "ERR the node is stopping";
 
 /// The node's save state.
@@ -167,6 +169,7 @@ impl Saves {
                 state.last_save_s = now_s();
                 state.last_duration_s = state.last_save_s - save.started_at_s;
                 state.count += 1;
+                // The count at the start of the snapshot: writes since then are not in the file.
                 state.saved_changes = changes;
                 self.failures.store(0, Ordering::Relaxed);
             }
@@ -204,9 +207,9 @@ pub(crate) async fn begin(
     node: &Arc<Node>,
 ) -> Result<oneshot::Receiver<Result<(), String>>, SaveRefused> {
     let settings = node.live.load().settings.clone();
-    let (folder, name) = rdb_location(&settings).map_err(SaveError::Io)?;
+    let (directory, name) = rdb_location(&settings).map_err(SaveError::Io)?;
     let progress = node.persistence.saves.reserve()?;
-    let target = SaveTarget { disk: Arc::new(folder), name, is_aof_base: false, progress };
+    let target = SaveTarget { disk: Arc::new(directory), name, is_aof_base: false, progress };
     let result = snapshot::begin_save(node, target, || node.stats.changes()).await;
     let saving = result.inspect_err(|error| {
         tracing::error!("cannot begin to save the data set: {error}");
@@ -305,6 +308,7 @@ pub(crate) async fn watch_disk(node: Arc<Node>) {
 /// Cancels any running save after `FLUSHALL`. If save points are configured, also writes an empty
 /// snapshot, as Redis does, so that a restart does not restore the data.
 pub(crate) fn on_flush_all(node: &Arc<Node>) {
+    // A running save still has the flushed keys, and would put them back on disk.
     node.persistence.saves.stop();
     if node.live.load().settings.save.is_empty() {
         return;
@@ -341,7 +345,7 @@ pub(crate) async fn save_on_shutdown(node: &Arc<Node>, request: ShutdownOptions)
         return true;
     }
     // Writes acknowledged from here on would be missing from the file.
-    node.barrier.run(|| node.pause.hold(Paused::Everything, Millis(u64::MAX))).await;
+    node.barrier.run(|| node.pause.hold(Paused::Everything, UNTIL_RELEASED)).await;
     node.flush_replies().await;
     tracing::info!("Saving the final RDB snapshot before exiting.");
     let failures = node.persistence.saves.failures.load(Ordering::Relaxed);

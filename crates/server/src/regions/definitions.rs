@@ -87,7 +87,7 @@ pub(super) async fn save(
         commands.iter().try_for_each(|command| out.add_command(0, command))?;
         Ok(true)
     };
-    rollback::save_commands(node, (Cause::Region, &label), add).await.map(drop)
+    rollback::save_commands(node, Cause::Region, &label, add).await.map(drop)
 }
 
 /// Proposes a payload of the primary, whose state was `source`.

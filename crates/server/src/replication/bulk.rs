@@ -76,7 +76,10 @@ fn write_all(
         let mut progressed_at = Instant::now();
         while !remaining.is_empty() && !result_tx.is_closed() {
             match send(socket, &remaining[..remaining.len().min(IO_BYTES)], SendFlags::NOSIGNAL) {
-                Ok(written) => (remaining, progressed_at) = (&remaining[written..], Instant::now()),
+                Ok(written) => {
+                    remaining = &remaining[written..];
+                    progressed_at = Instant::now();
+                }
                 Err(Errno::AGAIN) if progressed_at.elapsed() > stall_timeout => {
                     return Err(io::ErrorKind::TimedOut.into());
                 }

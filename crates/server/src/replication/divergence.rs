@@ -4,14 +4,18 @@ use std::sync::Arc;
 
 use slotward_regions::{Regions, Resync};
 use slotward_replication::{Resume, StreamLimits, StreamParser};
-use slotward_types::{Epoch, ReplOffset};
+use slotward_types::ReplOffset;
 
+use super::NO_EPOCH;
 use crate::node::Node;
 use crate::persistence::aof;
 use crate::persistence::rollback::{self, Cause, RollbackWriter};
 
 /// Maximum size of a tail copied from the backlog.
 const TAIL_BYTES_MAX: u64 = 256 << 20;
+/// The offset of data that was loaded from files without a replication position.
+const NO_POSITION: ReplOffset = ReplOffset(0);
+/// The start of a `SELECT`, as the log encodes it.
 const SELECT: &[u8] = b"*2\r\n$6\r\nSELECT\r\n";
 
 /// The extent to which the local data diverges from the master's.
@@ -35,20 +39,21 @@ pub(super) async fn save(node: &Arc<Node>, master: Resume) -> anyhow::Result<()>
         Divergence::Tail(from) => {
             let read_backlog =
                 move |node: &Node, out: &mut RollbackWriter| copy_backlog(node, from, out);
-            if rollback::save_commands(node, (Cause::Failover, &label), read_backlog).await? {
+            if rollback::save_commands(node, Cause::Failover, &label, read_backlog).await? {
                 return Ok(());
             }
             let read_aof = move |node: &Node, out: &mut RollbackWriter| {
                 aof::read_tail(node, from, local.next, |unit| out.add(unit))
             };
             if aof::flush(node).await
-                && rollback::save_commands(node, (Cause::Failover, &label), read_aof).await?
+                && rollback::save_commands(node, Cause::Failover, &label, read_aof).await?
             {
                 return Ok(());
             }
         }
         Divergence::Whole => {}
     }
+    // The lost writes cannot be singled out, so the whole data set is saved.
     let has_keys = node.keyspace.total_keys() > 0;
     if has_keys { rollback::save_data_set(node, &label).await } else { Ok(()) }
 }
@@ -68,17 +73,18 @@ fn divergence(node: &Node, local: Resume, master: Resume) -> Divergence {
         return Divergence::None;
     }
     let map = node.cluster.slot_map.load();
-    let shard_epoch = node.replication.shard_epoch().filter(|(_, epoch)| *epoch > Epoch(0));
+    let shard_epoch = node.replication.shard_epoch().filter(|(_, epoch)| *epoch > NO_EPOCH);
     let Some((id, epoch)) = shard_epoch else { return Divergence::Whole };
     let Some(shard) = map.topology().shards.get(&id) else { return Divergence::Whole };
     let is_member = map.me().is_some_and(|me| shard.members.contains(&me));
     let has_new_master = shard.last_promotion().is_some_and(|takeover| takeover.epoch > epoch);
-    // Under the same master, the replication ID would be unchanged. Offset 0 means that the
-    // persistence files recorded no position.
-    if (is_member && !has_new_master) || local.next == ReplOffset(0) {
+    // Only a promotion records where two histories part. Without one since the data's epoch, or
+    // without a position, no prefix is known to be shared.
+    if (is_member && !has_new_master) || local.next == NO_POSITION {
         return Divergence::Whole;
     }
     let common_offset = shard.common_offset(epoch, local.next);
+    // A tail of control commands, such as `PING`, holds no data.
     if node.replication.last_write_offset() > common_offset {
         Divergence::Tail(common_offset)
     } else {
@@ -99,6 +105,8 @@ fn copy_backlog(node: &Node, from: ReplOffset, out: &mut RollbackWriter) -> anyh
         return Ok(false);
     }
     let databases = node.keyspace.databases();
+    // The log knows only the database selected at its end. That is also the one at `from` if the
+    // tail has no `SELECT`. If the tail begins with one, any database will do.
     let db = match memchr::memmem::find(&bytes, SELECT) {
         _ if databases == 1 => Some(0),
         Some(0) => Some(0),

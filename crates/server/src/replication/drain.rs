@@ -9,6 +9,7 @@ use slotward_types::{Millis, ReplOffset};
 use crate::node::Node;
 use crate::node::shutdown::ReplicaCatchUp;
 use crate::platform::clock;
+use crate::replication::UNTIL_RELEASED;
 use crate::replication::session::{Replica, ReplicaState};
 use crate::services::pause::Paused;
 
@@ -72,10 +73,11 @@ async fn wait(node: &Node, deadline: Millis, scope: DrainScope) {
         return;
     }
     let replication = &node.replication;
+    // The pause begins in the barrier, so no write is still running and none follows `end`.
     let end = node
         .barrier
         .run(|| {
-            node.pause.hold(Paused::Writes, Millis(u64::MAX));
+            node.pause.hold(Paused::Writes, UNTIL_RELEASED);
             let end = replication.offset();
             node.process
                 .shutdown

@@ -12,8 +12,9 @@ use std::time::Duration;
 
 use slotward_failover::NodeEvent;
 use slotward_replication::{
-    BadFrame, Framing, Freshness, Handshake, HandshakeError, HandshakeParams, LinkDecoder, Payload,
-    PayloadProgress, StreamError, StreamLimits, StreamParser, SyncGrant,
+    BadFrame, Framing, Freshness, Handshake, HandshakeError, HandshakeParams, Identities,
+    LinkDecoder, Payload, PayloadProgress, Resume, StreamError, StreamLimits, StreamParser,
+    SyncGrant,
 };
 use slotward_topology::SlotMarker;
 use slotward_types::{ReplId, ReplOffset};
@@ -27,6 +28,7 @@ use crate::node::Node;
 use crate::persistence::load::LoadError;
 use crate::platform::clock;
 use crate::platform::random::random_id;
+use crate::replication::KEEPALIVE;
 use crate::replication::backoff::ReconnectBackoff;
 use crate::replication::bulk::RdbReceiver;
 use crate::replication::link::{LinkPhase, MasterLink, ReplicationTarget, VersionedTarget};
@@ -36,8 +38,6 @@ use crate::replication::wire::{Wire, repl_timeout};
 
 /// Maximum RDB chunks queued for the loader.
 const LOAD_QUEUE_CAPACITY: usize = 16;
-/// An empty line, which masters ignore.
-const KEEPALIVE: &[u8] = b"\n";
 /// Interval for keepalives to the master and for timeout checks.
 pub(super) const TICK: Duration = Duration::from_secs(1);
 
@@ -142,9 +142,10 @@ impl Follower {
             let closed = was_up && is_closed_by_peer(&error);
             self.node.replication.emit_event(NodeEvent::LinkDown { closed });
             *self.link().error.lock() = Some(error.to_string());
-            let delay = match error.is_refusal() {
-                true => backoff.after_refusal(uptime),
-                false => backoff.after_disconnect(was_up, started_at.elapsed()),
+            let delay = if error.is_refusal() {
+                backoff.after_refusal(uptime)
+            } else {
+                backoff.after_disconnect(was_up, started_at.elapsed())
             };
             match (phase, &error) {
                 _ if error.is_refusal() => {
@@ -216,7 +217,7 @@ impl Follower {
         *self.link().refusal.lock() = None;
         *self.link().error.lock() = None;
         self.link().record_io();
-        if let Some((identity, _)) = self.target.members {
+        if let Some(Identities { replica: identity, .. }) = self.target.members {
             self.node.replication.emit_event(NodeEvent::LinkUp { epoch: identity.epoch });
         }
         // Report our offset, which also signals that we are online.
@@ -259,13 +260,7 @@ impl Follower {
             announced_ip: (!settings.replica_announce_ip.is_empty())
                 .then(|| settings.replica_announce_ip.clone()),
             identities: self.target.members,
-            resume: {
-                let log = &self.node.replication.log;
-                let can_resume = log.is_active()
-                    && !self.link().needs_full_sync.load(Ordering::Relaxed)
-                    && !self.node.replication.is_unverified.load(Ordering::Relaxed);
-                can_resume.then(|| log.resume_position())
-            },
+            resume: self.resume_position(),
             requests_failover: handover.is_promoting(),
             is_copy_only: false,
         };
@@ -288,6 +283,25 @@ impl Follower {
                 return Ok(grant);
             }
         }
+    }
+
+    /// The position to request a partial resync from, if the data is known to match it (rule 9).
+    /// The master checks only the position, and cannot see the data.
+    fn resume_position(&self) -> Option<Resume> {
+        let replication = &self.node.replication;
+        // An inactive log has not recorded the writes.
+        if !replication.log.is_active() {
+            return None;
+        }
+        // Something that the master sent could not be applied, and resuming would not repair that.
+        if self.link().needs_full_sync.load(Ordering::Relaxed) {
+            return None;
+        }
+        // The files that the data came from may have been damaged or edited.
+        if replication.is_unverified.load(Ordering::Relaxed) {
+            return None;
+        }
+        Some(replication.log.resume_position())
     }
 
     fn partial_resync(&self, id: Option<ReplId>) -> StreamParser {
@@ -334,6 +348,10 @@ impl Follower {
 
     // --- full sync
 
+    /// Replaces the data set with the master's.
+    ///
+    /// Rule 9: the old data and its position stay until the new data is completely loaded. If the
+    /// master fails during the transfer, this node still has a copy that can be promoted.
     async fn full_sync(
         &self,
         wire: &mut Wire,
@@ -348,10 +366,11 @@ impl Follower {
         // The new master may belong to another cluster, whose topology versions are unrelated.
         node.cluster.moves.replica_slots.on_marker(SlotMarker::default());
         self.link().received_bytes.store(0, Ordering::Relaxed);
-        if let Some((identity, _)) = self.target.members {
+        if let Some(Identities { replica: identity, .. }) = self.target.members {
             replication.emit_event(NodeEvent::LinkSyncing { epoch: identity.epoch });
-            let saving =
-                super::divergence::save(node, slotward_replication::Resume { id, next: offset });
+            // Writes that the master lacks exist only here. If they cannot be saved, the sync fails
+            // and they stay.
+            let saving = super::divergence::save(node, Resume { id, next: offset });
             with_keepalive(wire, saving).await?.map_err(LinkError::Rollback)?;
         }
         let outcome = self.download(wire, Payload::new(framing)).await?;
@@ -362,6 +381,9 @@ impl Follower {
         let functions = Functions::from_rdb(&self.worker, &loaded.functions);
         let functions = Arc::new(functions.map_err(LoadError::Function)?);
         script::cache_scripts(&self.worker, &loaded.scripts);
+        // The data, the position and the epoch change in one barrier action, so no command or
+        // snapshot sees the new data at the old offset. Restarting the log also cuts off the AOF,
+        // which is then rewritten from the new data.
         let old = node
             .barrier
             .run(|| {
@@ -371,7 +393,7 @@ impl Follower {
                 node.replace_positions(loaded.positions.as_ref(), || {
                     replication.log.restart(id, offset, Some(db))
                 });
-                if let Some((identity, _)) = self.target.members {
+                if let Some(Identities { replica: identity, .. }) = self.target.members {
                     let shard = node
                         .cluster
                         .slot_map
@@ -392,6 +414,7 @@ impl Follower {
         replication.is_unverified.store(false, Ordering::Relaxed);
         node.persistence.aof.note_synced_with_master();
         node.housekeeping.lazy_free.drop_later((old, loaded));
+        // This node's own replicas hold the data that was just replaced.
         replication.replicas.disconnect_all();
         tracing::info!(keys, "MASTER <-> REPLICA sync: Finished with success");
         Ok(self.parser(offset, db))

@@ -9,11 +9,11 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use slotward_commands::{Arg, Arity, CmdError, Command, Flags, Group, Run, parse_integer};
-use slotward_types::Millis;
 use tokio::sync::Notify;
 
 use crate::execution::call::{CommandResult, Handler, NodeCall, NodeCommand};
 use crate::node::Node;
+use crate::replication::UNTIL_RELEASED;
 use crate::replication::session::{Replica, ReplicaState};
 use crate::replication::unmanaged::{become_master, replicate_from};
 use crate::services::pause::Paused;
@@ -218,7 +218,9 @@ async fn run(node: &Arc<Node>, attempt: &Attempt, request: FailoverRequest) {
         }
     }
     node.cluster.maintenance.begin_handover(&node.pubsub, &node.maintenance_context());
-    node.barrier.run(|| node.pause.hold(Paused::Writes, Millis(u64::MAX))).await;
+    // The pause begins in the barrier, so no write is still running. A replica that reaches the end
+    // of the log then has every acknowledged write.
+    node.barrier.run(|| node.pause.hold(Paused::Writes, UNTIL_RELEASED)).await;
     let timeout = timeout.saturating_sub(started.elapsed());
     let ready = tokio::select! {
         biased;

@@ -9,6 +9,7 @@ use crate::node::Node;
 use crate::replication::link::LinkPhase;
 use crate::replication::session::ReplicaState;
 
+/// What Redis reports as `master_replid2` if there is no previous replication ID.
 const NO_ID: &str = "0000000000000000000000000000000000000000";
 
 /// Appends the lines of `INFO replication`, without the section's title.
@@ -99,9 +100,8 @@ fn write_master_link(node: &Node, out: &mut String) {
     // The RDB is loaded straight from the socket, and the master buffers concurrent writes.
     line(out, "replica_full_sync_buffer_size", 0);
     line(out, "replica_full_sync_buffer_peak", 0);
-    let [attempts, total_attempts] = link.attempts();
-    line(out, "master_current_sync_attempts", attempts);
-    line(out, "master_total_sync_attempts", total_attempts);
+    line(out, "master_current_sync_attempts", link.current_attempts());
+    line(out, "master_total_sync_attempts", link.total_attempts());
     if is_up {
         line(out, "master_link_up_since_seconds", link.up_seconds());
     } else {

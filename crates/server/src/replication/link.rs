@@ -6,11 +6,14 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use slotward_failover::LeaseAck;
-use slotward_replication::Member;
+use slotward_replication::Identities;
 use slotward_types::{Epoch, Millis};
 use tokio::sync::{Notify, watch};
 
 use crate::platform::clock;
+
+/// The value of `fresh_as_of` before the first sync.
+const NEVER_FRESH: u64 = 0;
 
 /// The master to replicate from.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -20,7 +23,7 @@ pub(crate) struct ReplicationTarget {
     /// The master's port.
     pub(crate) port: u16,
     /// This node and the master, if sentinels manage the shard.
-    pub(crate) members: Option<(Member, Member)>,
+    pub(crate) members: Option<Identities>,
 }
 
 /// The state of the link.
@@ -86,8 +89,9 @@ pub(crate) struct MasterLink {
     pub(super) down_since: AtomicU64,
     /// Total downtime in milliseconds before the link last came up.
     total_down_ms: AtomicU64,
-    /// Sync attempts since the link was last up, and in total.
-    attempts: [AtomicU64; 2],
+    /// Sync attempts since the link was last up.
+    current_attempts: AtomicU64,
+    total_attempts: AtomicU64,
     /// Bytes of the data set received so far.
     pub(super) received_bytes: AtomicU64,
     /// Monotonic time at which the link last came up.
@@ -111,10 +115,11 @@ impl Default for MasterLink {
             phase: AtomicU8::new(LinkPhase::None as u8),
             has_answered: AtomicBool::new(false),
             last_io_at: AtomicU64::new(0),
-            fresh_as_of: AtomicU64::new(0),
+            fresh_as_of: AtomicU64::new(NEVER_FRESH),
             down_since: AtomicU64::new(0),
             total_down_ms: AtomicU64::new(0),
-            attempts: Default::default(),
+            current_attempts: AtomicU64::new(0),
+            total_attempts: AtomicU64::new(0),
             received_bytes: AtomicU64::new(0),
             up_since: AtomicU64::new(0),
             needs_full_sync: AtomicBool::new(false),
@@ -133,6 +138,9 @@ impl MasterLink {
     }
 
     /// Stops replicating. Returns once all received data has been applied and the link has stopped.
+    ///
+    /// The offset cannot change afterwards, so the sentinels can compare it with those of other
+    /// candidates (rule 5).
     pub(crate) async fn halt(&self) {
         let version = self.set_target(None);
         let mut active_version = self.active_version.subscribe();
@@ -172,7 +180,7 @@ impl MasterLink {
 
     /// Whether the node has ever been in sync with its master.
     pub(crate) fn has_synced(&self) -> bool {
-        self.fresh_as_of.load(Ordering::Relaxed) > 0
+        self.fresh_as_of.load(Ordering::Relaxed) != NEVER_FRESH
     }
 
     /// Upper bound on the age of the local data.
@@ -199,14 +207,20 @@ impl MasterLink {
         (self.total_down_ms.load(Ordering::Relaxed) + current_ms) / 1000
     }
 
-    /// Sync attempts since the link was last up, and in total.
-    pub(crate) fn attempts(&self) -> [u64; 2] {
-        std::array::from_fn(|at| self.attempts[at].load(Ordering::Relaxed))
+    /// Sync attempts since the link was last up.
+    pub(crate) fn current_attempts(&self) -> u64 {
+        self.current_attempts.load(Ordering::Relaxed)
+    }
+
+    /// Sync attempts since the node started.
+    pub(crate) fn total_attempts(&self) -> u64 {
+        self.total_attempts.load(Ordering::Relaxed)
     }
 
     /// Counts a sync attempt.
     pub(super) fn on_attempt(&self) {
-        self.attempts.iter().for_each(|count| _ = count.fetch_add(1, Ordering::Relaxed));
+        self.current_attempts.fetch_add(1, Ordering::Relaxed);
+        self.total_attempts.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Bytes of the data set received so far.
@@ -236,7 +250,7 @@ impl MasterLink {
         let is_up = phase == LinkPhase::Up;
         if was_up && !is_up {
             self.down_since.store(clock::boot_now().0, Ordering::Relaxed);
-            self.attempts[0].store(0, Ordering::Relaxed);
+            self.current_attempts.store(0, Ordering::Relaxed);
         } else if is_up && !was_up {
             let since = Millis(self.down_since.load(Ordering::Relaxed));
             self.total_down_ms.fetch_add(clock::boot_now().since(since).0, Ordering::Relaxed);

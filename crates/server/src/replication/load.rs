@@ -8,7 +8,9 @@ use slotward_search::StoredSearch;
 use tokio::sync::oneshot;
 
 use crate::node::live::LiveSettings;
-use crate::persistence::load::{self, ExpiredKeyPolicy, LoadError, LoadProgress, RdbMetadata};
+use crate::persistence::load::{
+    self, ExpiredKeyPolicy, LoadError, LoadProgress, RdbMetadata, STREAM_DB_AUX,
+};
 use crate::platform::threads::lowest_priority;
 use crate::services::regions::POSITIONS_AUX;
 
@@ -17,7 +19,7 @@ const THREADS: usize = 2;
 
 /// A loaded data set.
 pub(crate) struct LoadedDataSet {
-    /// The data.
+    /// Separate from the node's keyspace until the two are swapped.
     pub(crate) keyspace: Keyspace,
     /// The stream's selected database at the snapshot's offset.
     pub(crate) stream_db: u16,
@@ -65,7 +67,10 @@ impl<N: FnMut() -> Option<Vec<u8>>> Read for ChunkReader<N> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         while self.position == self.chunk.len() {
             match (self.next)() {
-                Some(chunk) => (self.chunk, self.position) = (chunk, 0),
+                Some(chunk) => {
+                    self.chunk = chunk;
+                    self.position = 0;
+                }
                 None => return Ok(0),
             }
         }
@@ -83,9 +88,9 @@ fn load(
 ) -> Result<LoadedDataSet, LoadError> {
     let progress = LoadProgress::default();
     // Only the master deletes expired keys.
-    let options = (ExpiredKeyPolicy::Keep, THREADS);
-    let (metadata, _, _) = load::load(source, (&keyspace, live), options, &progress)?;
-    let stream_db = metadata.aux.get("repl-stream-db").and_then(|db| db.parse().ok()).unwrap_or(0);
+    let expired_policy = ExpiredKeyPolicy::Keep;
+    let (metadata, _, _) = load::load(source, &keyspace, live, expired_policy, THREADS, &progress)?;
+    let stream_db = metadata.aux.get(STREAM_DB_AUX).and_then(|db| db.parse().ok()).unwrap_or(0);
     let keys = progress.keys.into_inner();
     let positions = metadata.aux.get(POSITIONS_AUX).cloned();
     let RdbMetadata { functions, scripts, search, .. } = metadata;

@@ -34,7 +34,8 @@ use slotward_failover::{LeaseAck, LeasePing, NodeEvent};
 use slotward_keyspace::DbIndex;
 use slotward_rdb::ReplicationAux;
 use slotward_replication::{
-    Batch, Boundary, FrameReader, Log, LogReader, Member, Retention, Sequence, StreamPoint, Target,
+    Batch, Boundary, FrameReader, Identities, Log, LogReader, Member, Retention, Sequence,
+    StreamPoint, Target,
 };
 use slotward_resp::Args;
 use slotward_topology::ShardId;
@@ -54,6 +55,17 @@ use session::Replicas;
 use snapshot::FullSyncs;
 pub(crate) use snapshot::spool_file;
 use times::LogTimestamps;
+
+/// The epoch of a node without sentinels, and of data that belongs to no epoch of its shard.
+const NO_EPOCH: Epoch = Epoch(0);
+/// The deadline of a pause that only its release ends.
+const UNTIL_RELEASED: Millis = Millis(u64::MAX);
+/// An empty line, which either side of a link sends while it is busy and the other side skips.
+const KEEPALIVE: &[u8] = b"\n";
+/// The option in `REPLCONF ACK <offset> INDEXING 1`, by which a replica reports that it is building
+/// search indexes. It applies to the acknowledgement that follows, and is a command of its own
+/// because version 0.2 ignores a whole command with an unknown option. Redis ignores the option.
+const INDEXING_OPTION: &[u8] = b"INDEXING";
 
 /// The control plane's instruction to replicate from a master.
 #[derive(Debug, Clone)]
@@ -292,13 +304,16 @@ impl Replication {
     /// sync. The old value stays while the node waits for another shard's data.
     pub(crate) fn advance_shard_epoch(&self, next: Option<(ShardId, Epoch)>) {
         let mut shard_epoch = self.shard_epoch.lock();
-        let keep_old =
-            shard_epoch.zip(next).is_some_and(|((shard, epoch), (next_shard, next_epoch))| {
-                next_epoch == Epoch(0) || (shard == next_shard && next_epoch < epoch)
-            });
-        if !keep_old {
-            *shard_epoch = next;
+        if let Some((shard, epoch)) = *shard_epoch
+            && let Some((next_shard, next_epoch)) = next
+        {
+            let is_waiting_for_data = next_epoch == NO_EPOCH;
+            let is_outdated = next_shard == shard && next_epoch < epoch;
+            if is_waiting_for_data || is_outdated {
+                return;
+            }
         }
+        *shard_epoch = next;
     }
 
     /// Whether this node is a replica or has ever served a sync.
@@ -390,7 +405,6 @@ impl Replication {
         self.full_syncs.is_running()
     }
 
-    /// The sync counters.
     pub(crate) fn counters(&self) -> &SyncCounters {
         &self.counters
     }
@@ -475,7 +489,7 @@ impl Replication {
             None => {
                 // Do this before allowing writes, so that they are logged.
                 self.end_following(node).await;
-                unmanaged::record_master(node, "");
+                unmanaged::record_master(node, unmanaged::NO_MASTER);
                 node.barrier.run(|| node.role.leave_managed_mode(true)).await;
             }
         }
@@ -507,7 +521,8 @@ impl Replication {
             epoch: order.epoch,
         };
         *self.identity.lock() = Some(member(order.identity));
-        let members = Some((member(order.identity), member(order.master)));
+        let members =
+            Some(Identities { replica: member(order.identity), master: member(order.master) });
         self.begin_following(
             node,
             ReplicationTarget { host: order.host, port: order.port, members },
@@ -535,6 +550,8 @@ impl Replication {
         // Other members may lack the existing data.
         let end = self.offset();
         self.slot_offsets.get_or_init(|| SlotOffsets::new(end)).record(None, end);
+        // A link is bound to the epoch of its handshake (rule 8). Even a master that is only
+        // confirmed needs new links, or no acknowledgement would count in its new epoch.
         self.replicas.disconnect_all();
     }
 
@@ -568,6 +585,7 @@ impl Replication {
         if !is_for_replicas() {
             return;
         }
+        // Checked again in the barrier, because a replica may have connected in the meantime.
         let stop = || {
             if is_for_replicas() {
                 self.is_propagating.store(false, Ordering::SeqCst);
@@ -590,7 +608,8 @@ impl Replication {
 
     async fn begin_following(&self, node: &Node, target: ReplicationTarget) -> ReplOffset {
         self.following.store(true, Ordering::Release);
-        // Stop appending local writes.
+        // In the barrier, no command is between its change and its append. The log ends for good at
+        // this offset, before the link can add the master's bytes to it.
         let stop_appends = || {
             self.is_propagating.store(false, Ordering::SeqCst);
             self.log.end()
@@ -605,6 +624,8 @@ impl Replication {
     }
 
     async fn end_following(&self, node: &Node) {
+        // The link stops first. A byte of the old master that was appended after the promotion
+        // would count under the new replication ID.
         self.link.halt().await;
         let new_id = random_id();
         node.barrier

@@ -35,6 +35,7 @@ use crate::platform::random::random_id;
 use crate::platform::stream::Stream;
 use crate::replication::bulk::RdbSender;
 use crate::replication::snapshot::{Chunk, RdbBody, StartedSnapshot, new_eof_mark};
+use crate::replication::{INDEXING_OPTION, KEEPALIVE};
 use crate::services::clients::mark;
 
 /// Maximum log bytes copied and written at a time.
@@ -49,6 +50,10 @@ const COALESCE_WINDOW: Duration = Duration::from_micros(500);
 const TICK: Duration = Duration::from_secs(1);
 /// Timeout for an RDB-only replica to finish reading and close.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The value of `Replica::durable` for a replica without an AOF. An offset is stored plus 1,
+/// because an AOF that is still starting reports offset 0.
+const NO_AOF: u64 = 0;
 
 /// The sync state of a replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -72,6 +77,13 @@ impl ReplicaState {
     }
 }
 
+/// A lease ping that has not been sent yet.
+#[derive(Debug, Clone, Copy)]
+struct PendingPing {
+    sent: Millis,
+    lease: Millis,
+}
+
 /// Shared state of one connected replica.
 #[derive(Debug)]
 pub(crate) struct Replica {
@@ -85,7 +97,7 @@ pub(crate) struct Replica {
     pub(crate) is_follower: bool,
     state: AtomicU8,
     acked: AtomicU64,
-    /// The fsynced offset plus 1; 0 if the replica has no AOF.
+    /// The fsynced offset plus 1, or [`NO_AOF`].
     durable: AtomicU64,
     /// Monotonic time of the last acknowledgement.
     acked_at: AtomicU64,
@@ -93,8 +105,8 @@ pub(crate) struct Replica {
     is_indexing: AtomicBool,
     /// Capacity of the link's output buffer.
     output_bytes: AtomicU64,
-    /// The timestamp and lease duration of the next lease ping.
-    pending_ping: Mutex<Option<(u64, u64)>>,
+    /// The next lease ping. A newer one replaces it, since that renews the lease for longer.
+    pending_ping: Mutex<Option<PendingPing>>,
     must_disconnect: AtomicBool,
     notify: Notify,
 }
@@ -105,7 +117,6 @@ impl Replica {
         self.is_indexing.load(Ordering::Relaxed)
     }
 
-    /// The sync state.
     pub(crate) fn state(&self) -> ReplicaState {
         match self.state.load(Ordering::Acquire) {
             0 => ReplicaState::Waiting,
@@ -130,7 +141,14 @@ impl Replica {
 
     /// The fsynced offset, if the replica has an AOF.
     fn durable(&self) -> Option<ReplOffset> {
-        self.durable.load(Ordering::Acquire).checked_sub(1).map(ReplOffset)
+        match self.durable.load(Ordering::Acquire) {
+            NO_AOF => None,
+            stored => Some(ReplOffset(stored - 1)),
+        }
+    }
+
+    fn set_durable(&self, offset: Option<ReplOffset>) {
+        self.durable.store(offset.map_or(NO_AOF, |offset| offset.0 + 1), Ordering::Release);
     }
 
     /// Seconds since the last acknowledgement.
@@ -202,7 +220,8 @@ impl Replicas {
     pub(crate) fn ping(&self, ping: &LeasePing) {
         for replica in self.connected.load().iter() {
             if replica.peer.member.is_some_and(|member| member.epoch == ping.epoch) {
-                *replica.pending_ping.lock() = Some((ping.sent.0, ping.lease.0));
+                *replica.pending_ping.lock() =
+                    Some(PendingPing { sent: ping.sent, lease: ping.lease });
                 replica.notify.notify_one();
             }
         }
@@ -219,7 +238,7 @@ impl Replicas {
             peer,
             state: AtomicU8::new(ReplicaState::Waiting as u8),
             acked: AtomicU64::new(0),
-            durable: AtomicU64::new(0),
+            durable: AtomicU64::new(NO_AOF),
             is_indexing: AtomicBool::new(false),
             acked_at: AtomicU64::new(clock::boot_now().0),
             output_bytes: AtomicU64::new(0),
@@ -325,7 +344,8 @@ pub(crate) async fn serve(detached: Rc<DetachedConnection>, request: SyncRequest
     if !node.replication.replicas.is_any_waiting() {
         node.replication.full_syncs.stop();
     }
-    // Report this before closing the connection, which the replica may mistake for a crash.
+    // Rule 10: this is reported before the connection closes. The replica may mistake that for a
+    // crash, so the master must stop relying on its promise first.
     if let Some(member) = replica.peer.member.filter(|_| !closed_by_peer) {
         let of = slotward_topology::Member { node: member.node, incarnation: member.incarnation };
         node.replication.emit_event(NodeEvent::ReplicaGone { member: of, epoch: member.epoch });
@@ -374,7 +394,7 @@ impl Session {
         self.admit().await?;
         let reader = match self.resume() {
             Some(reader) => {
-                let id = self.node.replication.id_and_offset().0;
+                let (id, _) = self.node.replication.id_and_offset();
                 let line = if self.replica.peer.supports_psync2 {
                     format!("+CONTINUE {id}\r\n")
                 } else {
@@ -402,16 +422,19 @@ impl Session {
     async fn admit(&mut self) -> Result<(), SessionError> {
         let replication = &self.node.replication;
         let refusal = if replication.is_following() && !replication.is_link_up() {
+            // This node's data may be stale, or about to be replaced by a full sync.
             Some("-NOMASTERLINK Can't SYNC while not connected with my master\r\n".to_owned())
         } else {
             let local = *replication.identity.lock();
-            // The epoch may have changed since the replica's `REPLCONF`.
-            let stale = self
-                .replica
-                .peer
-                .member
-                .filter(|member| local.is_none_or(|local| local.epoch != member.epoch));
-            stale.map(|member| format!("-STALEEPOCH this node left epoch {}\r\n", member.epoch))
+            let local_epoch = local.map(|local| local.epoch);
+            // Rule 9: the epoch may have changed since the replica's `REPLCONF`. The replica is
+            // registered by now, so a later epoch disconnects it.
+            match self.replica.peer.member {
+                Some(member) if local_epoch != Some(member.epoch) => {
+                    Some(format!("-STALEEPOCH this node left epoch {}\r\n", member.epoch))
+                }
+                _ => None,
+            }
         };
         match refusal {
             None => Ok(()),
@@ -616,7 +639,7 @@ impl Session {
                 _ = self.ticks.tick() => {
                     // A node stalled in the barrier must not send keepalives.
                     drop(self.connection.worker.participant.enter());
-                    self.write_all(b"\n").await?;
+                    self.write_all(KEEPALIVE).await?;
                 }
             }
         }
@@ -683,14 +706,16 @@ impl Session {
         framed: bool,
         out: &mut Vec<u8>,
     ) -> Result<(), SessionError> {
-        if framed && let Some((sent, lease)) = self.replica.pending_ping.lock().take() {
+        if framed && let Some(ping) = self.replica.pending_ping.lock().take() {
             let role = &self.node.role;
+            // The replica takes its data for current once it reaches this offset. Without a lease,
+            // a new master may have later writes.
             let end = if role.holds_lease(role.load()) {
                 self.node.replication.log.end()
             } else {
                 slotward_replication::Freshness::NO_LEASE
             };
-            push_stamp_frame(out, sent, lease, end);
+            push_stamp_frame(out, ping.sent.0, ping.lease.0, end);
         }
         let is_nothing_new = reader.lag_bytes() == 0 && !reader.is_lost();
         if is_nothing_new || self.coalesce_until(reader).is_some() {
@@ -769,10 +794,9 @@ impl Session {
         if self.request.psync && timed_out {
             return Err(SessionError::TimedOut);
         }
-        let (limit, backlog_bytes) = {
-            let settings = &self.node.live.load().settings;
-            (settings.client_output_buffer_limit.replica, settings.repl_backlog_size)
-        };
+        let live = self.node.live.load();
+        let limit = live.settings.client_output_buffer_limit.replica;
+        let backlog_bytes = live.settings.repl_backlog_size;
         // A partial resync may legitimately start a whole backlog behind.
         if limit.soft_bytes == 0 || reader.lag_bytes() <= limit.soft_bytes.max(backlog_bytes) {
             *over_since = None;
@@ -877,7 +901,7 @@ impl Session {
             }
             _ => return Err(SessionError::UnexpectedCommand("unknown".to_owned())),
         }
-        if args.get(3) == Some(b"INDEXING") {
+        if args.get(3) == Some(INDEXING_OPTION) {
             self.reports_indexing = true;
             return Ok(());
         }
@@ -893,15 +917,17 @@ impl Session {
             .is_indexing
             .store(std::mem::take(&mut self.reports_indexing), Ordering::Relaxed);
         self.replica.acknowledge(offset);
-        let durable = durable.map_or(0, |durable| durable.min(offset).0 + 1);
-        self.replica.durable.store(durable, Ordering::Release);
+        let durable = durable.map(|durable| durable.min(offset));
+        self.replica.set_durable(durable);
         self.node.replication.replicas.ack_notify.notify_waiters();
+        // Rule 8: the acknowledgement counts for the node, incarnation and epoch of the handshake,
+        // whatever the current epoch is.
         let Some(member) = self.replica.peer.member else { return Ok(()) };
         let epoch = member.epoch;
         let from = slotward_topology::Member { node: member.node, incarnation: member.incarnation };
         let needs_fsync = self.node.live.load().settings.insync_durable;
-        let effective_offset =
-            if needs_fsync { ReplOffset(durable.saturating_sub(1)) } else { offset };
+        // If only fsynced bytes count, a replica without an AOF confirms nothing.
+        let effective_offset = if needs_fsync { durable.unwrap_or(ReplOffset(0)) } else { offset };
         self.node.in_sync.on_ack(epoch, from, effective_offset);
         if let Some(sent) = stamp {
             // A replica with a stalled disk lags, and leaves the in-sync set.

@@ -176,6 +176,8 @@ async fn start_snapshot(node: Arc<Node>, waiting: Vec<WaitingReplica>) {
     }
     let new_id = random_id();
     let replication = &node.replication;
+    // The readers attach in the barrier action that starts the snapshot, so each write reaches a
+    // replica exactly once: in the snapshot, or in the stream after it.
     let (readers, snapshot) = node
         .barrier
         .run(|| {
@@ -186,7 +188,8 @@ async fn start_snapshot(node: Arc<Node>, waiting: Vec<WaitingReplica>) {
             }
             let readers: Vec<(LogReader, StreamPoint)> =
                 (0..count).map(|_| replication.log.attach_at_end(is_master)).collect();
-            let snapshot = prepared.begin(Some(readers[0].1));
+            let (_, point) = readers[0];
+            let snapshot = prepared.begin(Some(point));
             (readers, snapshot)
         })
         .await;
@@ -258,11 +261,10 @@ pub(super) fn new_eof_mark() -> [u8; 40] {
 fn run(running: &RunningSnapshot, snapshot: Snapshot, mut sinks: ReplicaSinks) {
     let started_at = clock::boot_now();
     let outcome = sinks.serve(&running.node, snapshot);
-    let took = clock::boot_now().since(started_at).0;
+    let took_ms = clock::boot_now().since(started_at).0;
     match outcome {
         Ok(bytes) => {
             let replicas = sinks.served_count;
-            let took_ms = took;
             tracing::info!(bytes, replicas, took_ms, "a snapshot for replicas is complete");
         }
         Err(error) => {

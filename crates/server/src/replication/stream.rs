@@ -1,6 +1,9 @@
 //! Parses, applies, logs and acknowledges the master's stream.
 //!
 //! **Invariant:** no barrier action runs between a unit's changes and the append of its bytes.
+//!
+//! A snapshot or a promotion therefore finds the data and the log at the same offset. An
+//! acknowledgement reports the end of the log, so it never covers bytes that are not applied.
 
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
@@ -21,6 +24,7 @@ use crate::execution::script;
 use crate::execution::worker::Worker;
 use crate::node::Node;
 use crate::platform::clock;
+use crate::replication::INDEXING_OPTION;
 use crate::replication::follower::{Follower, LinkError, TICK, TargetReceiver};
 use crate::replication::wire::Wire;
 
@@ -68,7 +72,7 @@ impl Streaming<'_> {
                     let lease_ack = link.lease_ack.lock().take();
                     // An acknowledgement meant for an earlier master would be a false promise to
                     // this one (rule 8).
-                    let ours = self.follower.target.members.map(|(ours, _)| ours.epoch);
+                    let ours = self.follower.target.members.map(|members| members.replica.epoch);
                     if let Some((_, sent)) = lease_ack.filter(|(epoch, _)| Some(*epoch) == ours) {
                         self.acknowledge(Some(sent)).await?;
                     }
@@ -107,6 +111,8 @@ impl Streaming<'_> {
     }
 
     /// Applies the data remaining in the socket's receive buffer.
+    ///
+    /// After a crash of the master, these may be the only copy of its last writes.
     async fn drain(&mut self) {
         // Let the runtime poll for data that arrived while this thread was busy or stopped.
         tokio::task::yield_now().await;
@@ -143,9 +149,12 @@ impl Streaming<'_> {
                     }
                     LinkEvent::AckRequest => ack_wanted = true,
                 })?;
-                if let (Some((sent, lease)), Some((_, master))) =
-                    (stamp, self.follower.target.members)
+                // The stamp is not echoed here. The echo is a promise, which the state machine must
+                // record before it is sent (rule 2).
+                if let Some((sent, lease)) = stamp
+                    && let Some(members) = self.follower.target.members
                 {
+                    let master = members.master;
                     self.follower.node.replication.emit_event(NodeEvent::LeasePing(LeasePing {
                         from: slotward_topology::Member {
                             node: master.node,
@@ -225,9 +234,9 @@ impl Streaming<'_> {
     /// Acknowledges our offset, echoing the master's stamp if given.
     pub(super) async fn acknowledge(&self, sent: Option<u64>) -> Result<(), LinkError> {
         let node = &self.follower.node;
-        let offset = node.replication.log.end();
+        let offset = node.replication.log.end().to_string();
         let durable = node.persistence.aof.durable_offset();
-        let mut words = vec![b"REPLCONF".to_vec(), b"ACK".to_vec(), offset.to_string().into()];
+        let mut words = vec![b"REPLCONF".to_vec(), b"ACK".to_vec(), offset.clone().into()];
         if let Some(durable) = durable {
             words.extend([b"FACK".to_vec(), durable.to_string().into()]);
         }
@@ -236,8 +245,8 @@ impl Streaming<'_> {
         }
         let mut out = Vec::new();
         if node.is_indexing() {
-            // A separate command: Redis ignores the unknown option, and version 0.2 the command.
-            encode_command(&mut out, [&b"REPLCONF"[..], b"ACK", &words[2], b"INDEXING", b"1"]);
+            let report = [&b"REPLCONF"[..], b"ACK", offset.as_bytes(), INDEXING_OPTION, b"1"];
+            encode_command(&mut out, report);
         }
         encode_command(&mut out, words.iter().map(Vec::as_slice));
         self.wire.write(&out).await
@@ -294,17 +303,17 @@ async fn run_scripts(
 /// Appends a unit's bytes to our log verbatim.
 fn append_unit(node: &Node, unit: &Unit<'_>, target: Target) {
     let log = &node.replication.log;
-    let end = match unit.is_control {
-        true => {
-            unit.timestamp_s
-                .into_iter()
-                .for_each(|second| node.replication.on_master_timestamp(second));
-            if let Some(marker) = SlotMarker::from_command(unit.bytes()) {
-                node.cluster.moves.replica_slots.on_marker(marker);
-            }
-            log.append_verbatim_control(unit.bytes(), unit.db)
+    let end = if unit.is_control {
+        if let Some(second) = unit.timestamp_s {
+            node.replication.on_master_timestamp(second);
         }
-        false => log.append_verbatim(unit.bytes(), unit.db, target),
+        if let Some(marker) = SlotMarker::from_command(unit.bytes()) {
+            node.cluster.moves.replica_slots.on_marker(marker);
+        }
+        log.append_verbatim_control(unit.bytes(), unit.db)
+    } else {
+        log.append_verbatim(unit.bytes(), unit.db, target)
     };
+    // Rule 9: partial resyncs and the choice of a successor both compare offsets across nodes.
     assert_eq!(end, unit.end, "a replica's log offset must match its master's");
 }

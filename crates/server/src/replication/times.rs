@@ -5,6 +5,8 @@
 //!
 //! In a cluster, a [`SlotMarker`] precedes each timestamp, and the first write after the shard's
 //! slots change. Even without timestamps, one precedes the deletion of keys that have moved away.
+//!
+//! Both travel as the argument of a `PING`, which changes no data on any replica, including Redis.
 
 use std::sync::atomic::{AtomicI64, Ordering};
 
@@ -16,6 +18,8 @@ use super::Replication;
 
 /// Timestamps are disabled.
 const NEVER: i64 = i64::MAX;
+/// A due time in the past, so that the next write is preceded by the marks.
+const DUE_NOW: i64 = 0;
 /// A promoted replica keeps writing timestamps for this long after its old master's last one.
 const PROMOTION_GRACE: Millis = Millis(60_000);
 
@@ -53,7 +57,7 @@ impl LogTimestamps {
         self.until.fetch_max(until.0, Ordering::AcqRel);
         // If disabled, make a timestamp due immediately; otherwise keep the schedule.
         let _other =
-            self.next_due_ms.compare_exchange(NEVER, 0, Ordering::AcqRel, Ordering::Relaxed);
+            self.next_due_ms.compare_exchange(NEVER, DUE_NOW, Ordering::AcqRel, Ordering::Relaxed);
     }
 
     /// Whether a timestamp is due.
@@ -107,7 +111,7 @@ impl Replication {
         marks.slots = marker.to_string();
         marks.is_removal_marked = false;
         if self.timestamps.next_due_ms.load(Ordering::Acquire) != NEVER {
-            self.timestamps.next_due_ms.store(0, Ordering::Release);
+            self.timestamps.next_due_ms.store(DUE_NOW, Ordering::Release);
         }
     }
 

@@ -1,13 +1,14 @@
 //! Role changes of a node without sentinels, as `REPLICAOF` and `FAILOVER` request them.
 
-use slotward_types::Epoch;
-
-use super::Replication;
 use super::link::ReplicationTarget;
+use super::{NO_EPOCH, Replication};
 use crate::execution::blocking;
 use crate::execution::conn::ReplicaOf;
 use crate::node::Node;
 use crate::services::release_marker;
+
+/// The value of the `replicaof` setting on a master.
+pub(super) const NO_MASTER: &str = "";
 
 impl Replication {
     /// Applies `REPLICAOF`. Returns `false` if the node already replicates from that master.
@@ -31,7 +32,9 @@ pub(crate) async fn replicate_from(node: &Node, host: String, port: u16) -> bool
         return false;
     }
     record_master(node, &format!("{} {}", target.host, target.port));
-    node.role.set_role(false, Epoch(0));
+    // Writes are refused before they stop being logged. In the other order, one could be
+    // acknowledged and never replicated.
+    node.role.set_role(false, NO_EPOCH);
     blocking::on_role_changed(node);
     replication.begin_following(node, target).await;
     true
@@ -41,9 +44,10 @@ pub(crate) async fn replicate_from(node: &Node, host: String, port: u16) -> bool
 pub(crate) async fn become_master(node: &Node) {
     let _guard = node.replication.role_change_lock.lock().await;
     if node.replication.is_following() {
-        record_master(node, "");
+        record_master(node, NO_MASTER);
+        // The reverse order: writes are logged, under a new replication ID, before any is accepted.
         node.replication.end_following(node).await;
-        node.role.set_role(true, Epoch(0));
+        node.role.set_role(true, NO_EPOCH);
         tracing::info!("this server is a master now");
     }
 }

@@ -9,8 +9,8 @@ use std::sync::Arc;
 
 use slotward_failover::{HaltId, HighWater, LeaseAck, LeasePing, NodeEvent, Plant, planted};
 use slotward_replication::{
-    Handshake, HandshakeParams, Log, Member as LinkMember, Peer, Replconf, Resume, Retention,
-    SyncGrant, Target, parse_psync,
+    Handshake, HandshakeParams, Identities, Log, Member as LinkMember, Peer, Replconf, Resume,
+    Retention, SyncGrant, Target, parse_psync,
 };
 use slotward_resp::{Args, CommandDecoder, Decoded, Limits};
 use slotward_topology::Member;
@@ -384,7 +384,7 @@ impl World {
         };
         let params = HandshakeParams {
             listening_port: 1,
-            identities: Some((member(me), member(follow.master))),
+            identities: Some(Identities { replica: member(me), master: member(follow.master) }),
             resume: Some(self.procs[proc].plane.log.resume_position()),
             ..HandshakeParams::default()
         };

@@ -3,7 +3,7 @@
 use std::io::{BufWriter, Write};
 use std::sync::Arc;
 
-use slotward_persistence::aof::{Segment, write_entry};
+use slotward_persistence::aof::{Segment, timestamp_line, write_entry};
 use slotward_persistence::{Disk, Replacement};
 use slotward_rdb::{Event, ReadLimits, Reader};
 use slotward_regions::Record;
@@ -42,7 +42,7 @@ fn rdb_to_commands(
     let mut commands = Vec::new();
     let mut positions = None;
     if live.settings.aof_timestamp_enabled {
-        commands.extend_from_slice(format!("#TS:{}\r\n", clock::unix_now().0 / 1000).as_bytes());
+        commands.extend_from_slice(timestamp_line(clock::unix_now().0 / 1000).as_bytes());
     }
     loop {
         match reader.next_event()? {

@@ -19,29 +19,41 @@ const PROBE_INTERVAL: u32 = 64;
 #[derive(Debug, Default)]
 pub(super) struct GroupCommit {
     fsync_start: Option<Instant>,
-    /// The total number of fsync waiters so far, sampled at the start of the last two fsyncs.
-    recent_arrivals: [u64; 2],
-    /// The deadline and the arrival count to wait for.
-    wait_target: Option<(Instant, u64)>,
+    /// The total number of fsync waiters when the last fsync started.
+    arrivals_at_start: u64,
+    /// The waiters that arrived between the starts of the last two fsyncs.
+    clients_served: u64,
+    wait_target: Option<WaitTarget>,
     misses: u32,
+}
+
+/// The writer waits until the total number of waiters reaches `arrivals`, or until the deadline.
+#[derive(Debug)]
+struct WaitTarget {
+    deadline: Instant,
+    arrivals: u64,
 }
 
 impl GroupCommit {
     /// Called when an fsync starts. It covers all current waiters.
     pub(super) fn on_fsync_start(&mut self, aof: &Aof) {
-        self.recent_arrivals = [self.recent_arrivals[1], aof.arrivals()];
+        let arrivals = aof.arrivals();
+        self.clients_served = arrivals - self.arrivals_at_start;
+        self.arrivals_at_start = arrivals;
         self.fsync_start = Some(Instant::now());
     }
 
     /// Called when an fsync ends. The clients it released are expected to write again soon.
     pub(super) fn on_fsync_end(&mut self, aof: &Aof) {
-        let clients_served = self.recent_arrivals[1] - self.recent_arrivals[0];
         let fsync_time =
             self.fsync_start.take().map_or(Duration::ZERO, |fsync_start| fsync_start.elapsed());
         let should_wait = self.misses < MISSES_MAX || self.misses.is_multiple_of(PROBE_INTERVAL);
-        if clients_served > 1 && should_wait {
+        if self.clients_served > 1 && should_wait {
             let wait = (fsync_time / WAIT_DIVISOR).min(WAIT_MAX);
-            self.wait_target = Some((Instant::now() + wait, aof.arrivals() + clients_served));
+            self.wait_target = Some(WaitTarget {
+                deadline: Instant::now() + wait,
+                arrivals: aof.arrivals() + self.clients_served,
+            });
         } else {
             self.misses = self.misses.wrapping_add(u32::from(!should_wait));
         }
@@ -49,9 +61,9 @@ impl GroupCommit {
 
     /// Waits for the expected clients, if any.
     pub(super) fn wait_for_clients(&mut self, aof: &Aof) {
-        let Some((deadline, count)) = self.wait_target.take() else { return };
-        aof.wake_writer_at(count);
-        while aof.arrivals() < count {
+        let Some(WaitTarget { deadline, arrivals }) = self.wait_target.take() else { return };
+        aof.wake_writer_at(arrivals);
+        while aof.arrivals() < arrivals {
             let remaining = deadline.saturating_duration_since(Instant::now());
             if remaining.is_zero() {
                 self.misses = self.misses.wrapping_add(1);

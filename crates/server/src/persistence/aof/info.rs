@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use super::Phase;
+use super::{ALL_SYNCED, Phase};
 use crate::node::Node;
 
 /// AOF file sizes and counters.
@@ -19,10 +19,14 @@ pub(super) struct AofStats {
 }
 
 impl AofStats {
-    /// Returns the AOF's current size and its size after the last rewrite.
-    pub(super) fn sizes(&self) -> (u64, u64) {
-        let load = |number: &AtomicU64| number.load(Ordering::Relaxed);
-        (load(&self.closed_bytes) + load(&self.increment_bytes), load(&self.base_bytes))
+    /// The size of all the AOF's files.
+    pub(super) fn current_size(&self) -> u64 {
+        self.closed_bytes.load(Ordering::Relaxed) + self.increment_bytes.load(Ordering::Relaxed)
+    }
+
+    /// The size after the last rewrite, from which growth is measured.
+    pub(super) fn base_size(&self) -> u64 {
+        self.base_bytes.load(Ordering::Relaxed)
     }
 }
 
@@ -76,15 +80,15 @@ const FIELDS: &[Field] = &[
 
 /// Fields reported only while the AOF is enabled.
 const ENABLED_FIELDS: &[Field] = &[
-    ("aof_current_size", |node| node.persistence.aof.stats.sizes().0.to_string()),
-    ("aof_base_size", |node| node.persistence.aof.stats.sizes().1.to_string()),
+    ("aof_current_size", |node| node.persistence.aof.stats.current_size().to_string()),
+    ("aof_base_size", |node| node.persistence.aof.stats.base_size().to_string()),
     ("aof_pending_rewrite", |node| flag(node.persistence.aof.rewrites.lock().is_scheduled())),
     ("aof_buffer_length", |node| {
         let written = node.persistence.aof.written_offset.load(Ordering::Relaxed);
         node.replication.offset().0.saturating_sub(written).to_string()
     }),
     ("aof_pending_bio_fsync", |node| {
-        flag(node.persistence.aof.unsynced_since.load(Ordering::Relaxed) > 0)
+        flag(node.persistence.aof.unsynced_since.load(Ordering::Relaxed) != ALL_SYNCED)
     }),
     ("aof_delayed_fsync", |node| {
         node.persistence.aof.stats.delayed_syncs.load(Ordering::Relaxed).to_string()

@@ -27,7 +27,7 @@ use smallvec::SmallVec;
 use tokio::sync::oneshot;
 
 use super::position::{PositionTracker, parse_epoch};
-use super::{Phase, folder, names, open_journal, os_error_text, outdated, rewrite};
+use super::{Phase, directory, names, open_journal, os_error_text, outdated, rewrite};
 use crate::execution::apply::{Applier, ApplyError, BatchApplier, Failure, UnitBatch};
 use crate::execution::script::{self, Functions};
 use crate::execution::worker::Worker;
@@ -62,6 +62,8 @@ pub(crate) async fn start(node: &Arc<Node>) -> anyhow::Result<()> {
         return Ok(());
     }
     let end = load(node, &journal, &settings).await?;
+    // With sentinels, a restarted node is never master on its own account (rule 4), so it restores
+    // its position as a replica.
     if let Some(stream) = end.position.position() {
         let is_replica = node.role.load().is_managed() || settings.replicaof.is_some();
         node.replication.restore_position(stream, !is_replica, end.is_verified);
@@ -86,13 +88,15 @@ fn migrate_legacy_file(settings: &Settings, journal: &mut Journal) -> anyhow::Re
     {
         return Ok(());
     }
+    // The manifest comes first. A crash then leaves a manifest whose base is still outside the
+    // directory, and the next start completes the move. In the other order, it would find no AOF.
     journal.adopt_legacy_file()?;
     fs::rename(&old_path, &new_path).with_context(|| {
         let file = names.legacy_file();
         let dir = &settings.appenddirname;
         format!("Error trying to move the old AOF file {file} into dir {dir}")
     })?;
-    folder(settings).sync_dir()?;
+    directory(settings).sync_dir()?;
     Folder::new(dir).sync_dir()?;
     tracing::info!(
         "Successfully migrated an old-style AOF file ({}) into the AOF directory ({}).",
@@ -180,7 +184,7 @@ async fn load(
     settings: &Settings,
 ) -> anyhow::Result<LoadedEnd> {
     let started = Instant::now();
-    let disk = folder(settings);
+    let disk = directory(settings);
     let mut files = Vec::new();
     for part in journal.manifest().parts() {
         let len = disk.open(&part.name).and_then(|file| file.len()).map_err(|error| {
@@ -200,10 +204,13 @@ async fn load(
         bytes_before: 0,
         has_base: journal.manifest().base.is_some(),
     };
-    let (position, unsealed) = Default::default();
     let base = files.first().filter(|_| loader.has_base).map_or(0, |(_, len)| *len);
     // Without a base, nothing shows that the increments begin with the first write.
-    let mut end = LoadedEnd { position, unsealed, is_verified: base > 0 };
+    let mut end = LoadedEnd {
+        position: PositionTracker::default(),
+        unsealed: Segment::default(),
+        is_verified: base > 0,
+    };
     for (index, (part, len)) in files.iter().enumerate() {
         // Trailing empty files do not count.
         let is_last = files[index + 1..].iter().all(|(_, len)| *len == 0);
@@ -228,7 +235,7 @@ async fn load(
 /// Loads the named files without truncating corrupt or torn tails.
 pub(crate) async fn load_read_only(
     node: &Arc<Node>,
-    folder: &Path,
+    directory: &Path,
     names: &[String],
 ) -> anyhow::Result<()> {
     let settings = &Settings {
@@ -236,7 +243,7 @@ pub(crate) async fn load_read_only(
         aof_load_corrupt_tail_max_size: 0,
         ..Settings::clone(&node.live.load().settings)
     };
-    let disk = Folder::new(folder);
+    let disk = Folder::new(directory);
     let current_load = node.persistence.loading.begin(0);
     let loader = Loader { node, settings, disk, current_load, bytes_before: 0, has_base: false };
     for name in names {
@@ -277,8 +284,8 @@ impl Loader<'_> {
                 )
             })?;
             if self.current_load.progress.has_skipped_modules() {
-                let folder = Path::new(&self.settings.dir).join(&self.settings.appenddirname);
-                loading::back_up_original(&folder, name)?;
+                let directory = Path::new(&self.settings.dir).join(&self.settings.appenddirname);
+                loading::back_up_original(&directory, name)?;
             }
             self.node.replication.set_shard_epoch(snapshot::parse_epoch_aux(&loaded.metadata.aux));
             source = loaded.file;
@@ -294,7 +301,7 @@ impl Loader<'_> {
         self.node.spawn_on_applier(move |worker| async move {
             // The receiver is gone if the process is shutting down.
             let _ignored = sender.send(
-                replay(worker, file, (&file_name, file_bytes), &current_load, bytes_before).await,
+                replay(worker, file, &file_name, file_bytes, &current_load, bytes_before).await,
             );
         });
         let mut end = self
@@ -337,6 +344,9 @@ impl Loader<'_> {
     }
 
     /// Handles a torn tail, caused by a crash or a full disk.
+    ///
+    /// The tail is cut from the file, and not only skipped, because new commands are appended to
+    /// it.
     fn truncate_torn(&self, name: &str, at: u64, is_last: bool) -> anyhow::Result<()> {
         let appenddir = &self.settings.appenddirname;
         if !self.settings.aof_load_truncated {
@@ -347,6 +357,8 @@ impl Loader<'_> {
                  restart the server."
             );
         }
+        // An increment is fsynced before the next begins, so a crash can tear only the last.
+        // Elsewhere, truncating would apply later writes on top of a gap.
         ensure!(is_last, "Fatal error: the truncated file {name} is not the last file");
         tracing::warn!("!!! Warning: short read while loading the AOF file {name}!!!");
         self.truncate(name, at)?;
@@ -363,7 +375,7 @@ impl Loader<'_> {
 }
 
 /// The error for a file of `file_bytes` that is corrupt from offset `at`, with recovery advice.
-fn corruption((name, file_bytes): (&str, u64), at: u64, cause: &dyn Display) -> anyhow::Error {
+fn corruption(name: &str, file_bytes: u64, at: u64, cause: &dyn Display) -> anyhow::Error {
     anyhow!(
         "Bad file format reading the append only file {name}: {cause}, at offset {at}: make a backup of \
          your AOF file, then use slotward check aof --fix <folder>, or set aof-load-corrupt-tail-max-size \
@@ -408,9 +420,10 @@ async fn replay_alone(
     }
     // No client can observe a partial transaction during loading.
     for &(db, args) in commands {
-        match script::is_script(&worker.node, args) {
-            true => script::replay(worker, db, args, || ()).await?,
-            false => applier.apply(&[(db, args)], || ()).await,
+        if script::is_script(&worker.node, args) {
+            script::replay(worker, db, args, || ()).await?;
+        } else {
+            applier.apply(&[(db, args)], || ()).await;
         }
         applier.outcome()?;
     }
@@ -421,15 +434,17 @@ async fn replay_alone(
 async fn replay(
     worker: Rc<Worker>,
     mut file: CommandFile,
-    source @ (name, _): (&str, u64),
+    name: &str,
+    file_bytes: u64,
     current_load: &CurrentLoad,
     bytes_before: u64,
 ) -> anyhow::Result<ReplayOutcome> {
     let mut position = PositionTracker::default();
     let mut shard_epoch = None;
     let mut verifier = Verifier::default();
-    let (mut batches, ignore) =
-        (BatchApplier::new(&worker), &mut |_: &UnitBatch, _: &[Failure]| ());
+    let mut batches = BatchApplier::new(&worker);
+    // Replayed commands are not logged: they are in the AOF already.
+    let ignore = &mut |_: &UnitBatch, _: &[Failure]| ();
     batches.is_behind = true;
     let apply_error = |at, error: ApplyError| {
         anyhow!("Error reading the append only file {name}, near offset {at}: {error}")
@@ -449,11 +464,11 @@ async fn replay(
                 Err(StreamError::BadDatabase(db)) if db.parse::<u16>().is_ok() => {
                     bail!("The append only file {name} uses database {db}: raise `databases`")
                 }
-                Err(error) => return Err(corruption(source, at.0, &error)),
+                Err(error) => return Err(corruption(name, file_bytes, at.0, &error)),
             };
             if let Err(error) = verifier.on_unit(&unit) {
                 batches.finish(ignore).await.map_err(batch_error)?;
-                return Err(corruption(source, error.at, &error));
+                return Err(corruption(name, file_bytes, error.at, &error));
             }
             position.on_unit(&unit);
             worker.node.count_loaded(&unit);
@@ -476,7 +491,9 @@ async fn replay(
         tokio::task::yield_now().await;
     }
     match file.torn_at() {
-        Some(at) if file.has_overlong_command()? => Err(corruption(source, at, &OVERLONG_COMMAND)),
+        Some(at) if file.has_overlong_command()? => {
+            Err(corruption(name, file_bytes, at, &OVERLONG_COMMAND))
+        }
         torn_at => Ok(ReplayOutcome { verifier, torn_at, position, shard_epoch }),
     }
 }

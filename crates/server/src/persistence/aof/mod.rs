@@ -52,13 +52,15 @@ use writer::Writer;
 const LAG_BYTES_MAX: u64 = 64 << 20;
 /// Under `everysec`, replies are held once an fsync takes this long, which bounds data loss.
 const SYNC_MS_MAX: u64 = 2000;
-/// Where no reply waits for the AOF, it is given up once it has lagged by [`LAG_BYTES_MAX`] for this
-/// long, or with a write that has been pending for half of it.
+/// Where no reply waits for the AOF, it is given up once it has lagged by [`LAG_BYTES_MAX`] for
+/// this long, or with a write that has been pending for half of it.
 const LAG_TIME_MAX: Millis = Millis(2000);
 /// The error reply for writes while the disk hangs.
 const HUNG: &str = "MISCONF Errors writing to the AOF file: the disk does not respond";
 /// Release offset that holds no replies.
 const RELEASE_ALL: u64 = u64::MAX;
+/// The value of `unsynced_since` while no byte awaits an fsync. Real times are stored above it.
+const ALL_SYNCED: u64 = 0;
 
 /// The state of the AOF.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -90,7 +92,7 @@ pub(crate) struct Aof {
     written_offset: AtomicU64,
     /// The fsynced offset.
     durable_offset: AtomicU64,
-    /// The write time of the oldest unsynced byte; 0 if there is none.
+    /// The write time of the oldest unsynced byte, or [`ALL_SYNCED`].
     unsynced_since: AtomicU64,
     has_failed: AtomicBool,
     write_error: Mutex<&'static str>,
@@ -120,7 +122,7 @@ impl Aof {
             release_offset: AtomicU64::new(RELEASE_ALL),
             written_offset: AtomicU64::new(0),
             durable_offset: AtomicU64::new(0),
-            unsynced_since: AtomicU64::new(0),
+            unsynced_since: AtomicU64::new(ALL_SYNCED),
             has_failed: AtomicBool::new(false),
             write_error: Mutex::new(""),
             is_hung: AtomicBool::new(false),
@@ -137,7 +139,6 @@ impl Aof {
         }
     }
 
-    /// The current phase.
     pub(crate) fn phase(&self) -> Phase {
         match self.phase.load(Ordering::Acquire) {
             0 => Phase::Off,
@@ -156,6 +157,8 @@ impl Aof {
     }
 
     /// The fsynced offset: `None` if the AOF is off, and 0 until the first base is complete.
+    ///
+    /// Without its base, a restart would not load the new increment, however much of it is on disk.
     pub(crate) fn durable_offset(&self) -> Option<ReplOffset> {
         match self.phase() {
             Phase::Off => None,
@@ -269,7 +272,7 @@ impl Aof {
         let since = self.unsynced_since.load(Ordering::Relaxed);
         let waited_ms = clock::boot_now().since(Millis(since)).0;
         let is_stuck = policy == SyncPolicy::EverySecond
-            && since > 0
+            && since != ALL_SYNCED
             && waited_ms > 1000 + SYNC_MS_MAX
             && !self.is_fsync_suspended(&settings);
         if is_stuck {
@@ -326,7 +329,7 @@ fn managed_epoch(node: &Node) -> Option<(slotward_topology::ShardId, slotward_ty
 }
 
 /// The AOF directory.
-pub(crate) fn folder(settings: &Settings) -> Folder {
+pub(crate) fn directory(settings: &Settings) -> Folder {
     Folder::new(Path::new(&settings.dir).join(&settings.appenddirname))
 }
 
@@ -339,15 +342,15 @@ fn names(settings: &Settings) -> FileNames {
 /// # Errors
 /// When the disk fails.
 pub(crate) fn remove_temp_files(settings: &Settings) -> std::io::Result<()> {
-    let folder = folder(settings);
-    match snapshot::remove_temp_files(&folder, settings.port) {
+    let directory = directory(settings);
+    match snapshot::remove_temp_files(&directory, settings.port) {
         // No AOF has been created yet.
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),
         removed => removed?,
     }
     let names = names(settings);
-    let mut leftovers = folder.names()?.into_iter().filter(|name| names.is_temporary(name));
-    leftovers.try_for_each(|name| folder.remove(&name))
+    let mut leftovers = directory.names()?.into_iter().filter(|name| names.is_temporary(name));
+    leftovers.try_for_each(|name| directory.remove(&name))
 }
 
 /// Opens the AOF's manifest, creating the directory if needed.
@@ -356,12 +359,14 @@ fn open_journal(node: &Node, settings: &Settings) -> anyhow::Result<Journal> {
     std::fs::create_dir_all(&path).map_err(|error| {
         anyhow::anyhow!("Can't open or create append-only dir {}: {error}", settings.appenddirname)
     })?;
-    let disk = Watched { inner: folder(settings), user: Arc::clone(&node.persistence.disk.aof) };
+    let disk = Watched { inner: directory(settings), user: Arc::clone(&node.persistence.disk.aof) };
     Ok(Journal::open(Arc::new(disk), names(settings))?)
 }
 
 /// Whether shutdown is allowed. It is refused while the data may exist only in memory.
 pub(crate) fn may_shut_down(node: &Node, request: ShutdownOptions) -> bool {
+    // While the AOF is starting, its files are missing or out of date. A replica can get the data
+    // from its master again.
     if node.persistence.aof.phase() != Phase::Starting || node.replication.is_following() {
         return true;
     }

@@ -18,7 +18,7 @@ use slotward_keyspace::EncodingLimits;
 use slotward_persistence::aof::{Journal, is_seal};
 use slotward_rdb::{Event, ReadLimits, Reader, crc64};
 
-use super::{Aof, folder, names};
+use super::{Aof, directory, names};
 use crate::node::Node;
 
 /// The snapshot's auxiliary field. Its value is the fingerprint, and then [`DIVERGED`] if it applies.
@@ -88,7 +88,7 @@ fn aof_path(settings: &Settings) -> PathBuf {
 
 /// Returns `None` if there is no AOF.
 fn fingerprint(settings: &Settings) -> anyhow::Result<Option<Fingerprint>> {
-    let journal = Journal::open(Arc::new(folder(settings)), names(settings))?;
+    let journal = Journal::open(Arc::new(directory(settings)), names(settings))?;
     let mut crc = 0;
     let mut paths = Vec::new();
     let mut tail = Vec::new();

@@ -13,7 +13,7 @@
 //! recover its position after a crash, wherever the file ends. Version 0.2 ignores these lines; it
 //! writes `#EPOCH` before its own first command.
 
-use slotward_persistence::aof::is_seal;
+use slotward_persistence::aof::{AT_PREFIX, is_seal};
 use slotward_rdb::{ReplicationAux, crc64};
 use slotward_replication::{StreamPoint, Unit};
 use slotward_topology::ShardId;
@@ -21,9 +21,7 @@ use slotward_types::{Epoch, ReplId, ReplOffset};
 
 use super::outdated::SAVED_PREFIX;
 
-const AT_PREFIX: &str = "#AT:";
 const EPOCH_PREFIX: &str = "#EPOCH:";
-
 const POS_PREFIX: &str = "#POS:";
 /// Marks the following commands as having an unknown position.
 pub(super) const UNKNOWN_POS_LINE: &str = "#POS:\r\n";
@@ -64,6 +62,9 @@ impl PositionTracker {
             || bytes.starts_with(AT_PREFIX.as_bytes())
             || bytes.starts_with(EPOCH_PREFIX.as_bytes())
         {
+            // An `#AT` holds only while nothing follows it, and commands count only after a `#POS`.
+            // An unknown position costs a full sync, whereas a wrong one would skip or repeat
+            // writes.
             *self = PositionTracker { position: parse_at(bytes), is_tracking: false };
         } else if let Some(position) = self.position.as_mut().filter(|_| !bytes.starts_with(b"#")) {
             position.offset.0 = position.offset.0.saturating_add(bytes.len() as u64);

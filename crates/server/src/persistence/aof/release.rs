@@ -37,6 +37,8 @@ impl Aof {
         last_write: ReplOffset,
     ) -> Result<(), CloseReason> {
         let node = &worker.node;
+        // The whole log counts, and not only the writes of this connection: a read may have seen
+        // those of others.
         let reply_offset = node.replication.offset().0;
         if self.check_release(node, reply_offset, last_write.0).is_none() {
             self.on_arrival();

@@ -2,6 +2,11 @@
 //!
 //! One rewrite runs at a time, as a background task. The snapshot starts inside the worker barrier,
 //! where the writer is also directed to a new file.
+//!
+//! The order of the steps makes a crash harmless at any point. The new increment starts at the
+//! offset of the snapshot. The base is written under a temporary name, fsynced and renamed. Only
+//! then does the manifest list it, and only once that manifest is durable are the old files
+//! removed.
 
 use std::io;
 use std::sync::Arc;
@@ -13,7 +18,7 @@ use slotward_persistence::aof::{AofPart, BaseFormat, GrowthLimits, Retry, Rewrit
 use slotward_types::Millis;
 use tokio::sync::oneshot;
 
-use super::{Aof, Phase, commands_base, folder};
+use super::{Aof, Phase, commands_base, directory};
 use crate::node::Node;
 use crate::persistence::snapshot::{Progress, SaveTarget, begin_save};
 use crate::platform::clock;
@@ -90,7 +95,8 @@ impl Rewrites {
             percentage: settings.auto_aof_rewrite_percentage,
             bytes_min: settings.auto_aof_rewrite_min_size,
         };
-        let (bytes, base_bytes) = aof.stats.sizes();
+        let bytes = aof.stats.current_size();
+        let base_bytes = aof.stats.base_size();
         if aof.phase() != Phase::On || !limits.are_exceeded(bytes, base_bytes) {
             return None;
         }
@@ -248,6 +254,8 @@ async fn rewrite(
 ) -> anyhow::Result<()> {
     let aof = &node.persistence.aof;
     let outcome = write_and_install(node, kind, progress).await;
+    // A provisional increment is useless without its base. After any other rewrite fails, the old
+    // base and all increments are still a complete AOF.
     if outcome.is_err() && kind == RewriteKind::Restart {
         aof.call_writer(node, |writer| writer.abandon()).await?;
     }
@@ -266,7 +274,7 @@ async fn write_and_install(
     let base = aof
         .call_writer(node, move |w| w.journal().map(|journal| journal.next_base(format)))
         .await??;
-    let disk: Arc<dyn Disk> = Arc::new(folder(&settings));
+    let disk: Arc<dyn Disk> = Arc::new(directory(&settings));
     let name = match format {
         BaseFormat::Rdb => base.name.clone(),
         BaseFormat::Commands => format!("temp-{}.rdb", base.name),
@@ -288,6 +296,9 @@ async fn write_and_install(
 }
 
 /// Switches the AOF to a new file at the current offset. Runs inside the worker barrier.
+///
+/// No command runs between the start of the snapshot and this switch, so each write is either in
+/// the base or in the new file. One that was in both would be applied twice.
 fn switch_file(
     node: &Arc<Node>,
     kind: RewriteKind,
@@ -314,13 +325,16 @@ fn switch_file(
 }
 
 /// Removes obsolete AOF files, then drops them from the manifest.
+///
+/// In the other order, a crash would leave files that nothing lists. In this one it leaves entries
+/// without files, so a missing file is no error.
 async fn remove_parts(node: &Arc<Node>, parts: Vec<AofPart>) -> anyhow::Result<()> {
     let settings = node.live.load().settings.clone();
     if parts.is_empty() || settings.aof_disable_auto_gc {
         return Ok(());
     }
     let parts = slotward_tasks::spawn_blocking(move || -> io::Result<Vec<AofPart>> {
-        let disk = folder(&settings);
+        let disk = directory(&settings);
         for part in &parts {
             tracing::info!("Removing the history file {} in the background", part.name);
             match disk.remove(&part.name) {

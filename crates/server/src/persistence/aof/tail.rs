@@ -8,7 +8,7 @@ use slotward_replication::Unit;
 use slotward_types::ReplOffset;
 
 use super::position::PositionTracker;
-use super::{folder, open_journal};
+use super::{directory, open_journal};
 use crate::node::Node;
 
 /// Visits the units from `from` to the stream's `end`. Returns `false` if the AOF lacks any of
@@ -20,7 +20,7 @@ pub(crate) fn read_tail(
     mut visit: impl FnMut(&Unit<'_>) -> io::Result<()>,
 ) -> anyhow::Result<bool> {
     let settings = node.live.load().settings.clone();
-    let disk = folder(&settings);
+    let disk = directory(&settings);
     let mut found_start = false;
     for part in &open_journal(node, &settings)?.manifest().increments {
         // A rewrite may have removed the file.
@@ -31,10 +31,13 @@ pub(crate) fn read_tail(
             while let Some(unit) = file.parser().next_unit()? {
                 tracker.on_unit(&unit);
                 match tracker.position().map(|position| position.offset) {
+                    // The offset is the one after the unit, so this unit precedes the tail.
                     Some(offset) if offset <= from => found_start = true,
                     Some(offset) if found_start && offset <= end => visit(&unit)?,
                     _ if unit.commands().next().is_none() => {}
                     None if !found_start => {}
+                    // A command of unknown position, or one outside the range: the files are not an
+                    // exact copy of that part of the stream.
                     _ => return Ok(false),
                 }
             }

@@ -8,7 +8,7 @@ use std::thread::{JoinHandle, Thread};
 use std::time::Duration;
 
 use slotward_config::Settings;
-use slotward_persistence::aof::{AofPart, Journal, SyncPolicy};
+use slotward_persistence::aof::{AofPart, Journal, SyncPolicy, timestamp_line};
 use slotward_replication::{LogReader, ReaderLost, StreamPoint};
 use slotward_resp::encode_command;
 use slotward_topology::ShardId;
@@ -19,7 +19,8 @@ use super::load::LoadedEnd;
 use super::pending::{PendingWrite, skip};
 use super::position::{UNKNOWN_POS_LINE, at_line, epoch_line, pos_line};
 use super::{
-    LAG_BYTES_MAX, Phase, RELEASE_ALL, managed_epoch, open_journal, os_error_text, outdated,
+    ALL_SYNCED, LAG_BYTES_MAX, Phase, RELEASE_ALL, managed_epoch, open_journal, os_error_text,
+    outdated,
 };
 use crate::node::Node;
 use crate::platform::clock;
@@ -77,7 +78,7 @@ impl Timestamps {
             return String::new();
         }
         self.last_second = second;
-        format!("#TS:{second}\r\n")
+        timestamp_line(second)
     }
 }
 
@@ -173,6 +174,7 @@ impl Writer {
 
     /// Writes the log up to `end`. Returns whether anything was written.
     fn write_to(&mut self, end: ReplOffset, now: UnixMillis, settings: &Settings) -> bool {
+        // The bytes of a failed write are retried before any more are read, so the file has no gap.
         if self.pending.is_empty() && !self.read_to(end, now, settings) {
             return false;
         }
@@ -197,6 +199,8 @@ impl Writer {
         if !std::mem::replace(&mut self.has_unsynced, true) {
             aof.unsynced_since.store(clock::boot_now().0.max(1), Ordering::Relaxed);
         }
+        // A successful write ends a failure only if the file is a complete AOF that will get all
+        // later writes. Under `always`, it takes an fsync.
         if Self::policy(settings) != SyncPolicy::Always
             && !self.is_provisional()
             && self.is_attached()
@@ -216,7 +220,8 @@ impl Writer {
         self.control_ranges.clear();
         // Load the epoch, the ID and the ranges before reading the log: if the data set is replaced
         // in between, the read fails.
-        let (epoch, (id, _)) = (managed_epoch(&self.node), self.node.replication.id_and_offset());
+        let epoch = managed_epoch(&self.node);
+        let (id, _) = self.node.replication.id_and_offset();
         let id = epoch.map(|_| id);
         if to > from {
             self.node.replication.control_ranges(from, to, &mut self.control_ranges);
@@ -310,6 +315,8 @@ impl Writer {
         let elapsed_ms = clock::boot_now().since(self.last_sync).0;
         let is_due = match Self::policy(settings) {
             SyncPolicy::Never => false,
+            // An fsync of a provisional file makes nothing recoverable, so it is not worth one per
+            // write.
             SyncPolicy::Always if !self.is_provisional() => true,
             _ => elapsed_ms >= SYNC_PERIOD_MS,
         };
@@ -348,7 +355,8 @@ impl Writer {
     fn on_synced(&mut self) {
         self.has_unsynced = false;
         let aof = &self.node.persistence.aof;
-        aof.unsynced_since.store(0, Ordering::Relaxed);
+        aof.unsynced_since.store(ALL_SYNCED, Ordering::Relaxed);
+        // No manifest lists a provisional file, so a crash would lose it despite the fsync.
         if self.is_provisional() {
             return;
         }
@@ -410,7 +418,7 @@ impl Writer {
         outdated::note_closed(&self.node);
         self.pending.clear();
         self.has_unsynced = false;
-        self.node.persistence.aof.unsynced_since.store(0, Ordering::Relaxed);
+        self.node.persistence.aof.unsynced_since.store(ALL_SYNCED, Ordering::Relaxed);
         self.node.persistence.aof.schedule_restart();
     }
 
@@ -481,6 +489,8 @@ impl Writer {
     }
 
     fn attach(&mut self, reader: LogReader) {
+        // Unlike a replica, the AOF slows writers down when it lags. `Aof::limit_lag` covers the
+        // cases in which it cannot.
         reader.exempt_from_lag_limit();
         let aof = &self.node.persistence.aof;
         aof.written_offset.store(reader.position().0, Ordering::Release);
@@ -530,6 +540,8 @@ impl Writer {
         point: &StreamPoint,
         epoch: Option<(ShardId, Epoch)>,
     ) -> anyhow::Result<u64> {
+        // The old file must end exactly at the snapshot's offset. It is deleted once the base is
+        // installed, and all of the new file is replayed on top of that base.
         let is_written = self.write_all_to(point.offset);
         anyhow::ensure!(is_written, "the AOF cannot be written");
         let journal =
@@ -565,6 +577,7 @@ impl Writer {
         bytes: u64,
         first_increment: Option<u64>,
     ) -> anyhow::Result<Vec<AofPart>> {
+        // Before the installation, while the manifest still lists the old files.
         outdated::back_up_if_diverged(&self.node);
         let journal = self.journal()?;
         let was_provisional = journal.is_provisional();

@@ -148,6 +148,9 @@ impl PreparedSnapshot {
     }
 
     /// Starts the snapshot. Call inside a barrier action; `point` is the log position.
+    ///
+    /// No command is between its change and its append there, so the snapshot has exactly the
+    /// effects of the log up to `point`.
     pub(crate) fn begin(mut self, point: Option<StreamPoint>) -> Snapshot {
         let keyspace = self.node.keyspace;
         self.preamble.replication =
@@ -188,6 +191,9 @@ impl PreparedSnapshot {
 
 /// Auxiliary field with the data's shard and epoch. After a whole shard restarts, the newest epoch
 /// determines which node is ahead.
+///
+/// Offsets alone cannot: a deposed master may have the longer log (rule 5). The name is part of the
+/// file format.
 const EPOCH_AUX: &str = "slotward-history";
 
 fn epoch_aux((shard, epoch): (ShardId, Epoch)) -> (&'static str, String) {
@@ -354,6 +360,8 @@ impl Snapshot {
             let delay_us = self.node.live.load().settings.rdb_key_save_delay;
             let entries = if delay_us > 0 { DELAYED_SCAN_BATCH } else { SCAN_BATCH };
             let scanned = {
+                // The walk locks slots, which requires a guard. It is held for one step only, so
+                // that a barrier action does not wait for the whole snapshot.
                 let _barrier_guard = self.participant.enter();
                 self.node.keyspace.walk_snapshot(self.id, cursor, entries)
             };

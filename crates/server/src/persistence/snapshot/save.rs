@@ -94,7 +94,9 @@ pub(crate) async fn begin_save_slots<T>(
     let (snapshot, at_start) = node
         .barrier
         .run(|| {
-            // An AOF base is followed by incremental files, not by a master's stream.
+            // A position lets the node that loads the file resume the stream from there, so only a
+            // file with the whole data set may have one. An AOF base is followed by incremental
+            // files, not by the stream.
             let point = if target.is_aof_base || is_partial {
                 None
             } else {
@@ -115,10 +117,7 @@ pub(crate) async fn begin_save_slots<T>(
         // The threads that this one spawns inherit its affinity.
         pin_to_cpus(&cpus);
         let result = write(snapshot, &target, &temp_name).map_err(|error| {
-            match thread_progress.is_stopped() {
-                true => SaveError::Stopped,
-                false => SaveError::Io(error),
-            }
+            if thread_progress.is_stopped() { SaveError::Stopped } else { SaveError::Io(error) }
         });
         // The receiver is gone if the save was cancelled.
         let _ignored = result_tx.send(result);
@@ -127,6 +126,9 @@ pub(crate) async fn begin_save_slots<T>(
 }
 
 /// The prefix of this node's temporary files.
+///
+/// Several nodes may share a directory. The port keeps one from removing the files that another is
+/// writing.
 fn temporary_prefix(port: u16) -> String {
     format!("temp-{port}-")
 }
@@ -163,6 +165,7 @@ fn write(snapshot: Snapshot, target: &SaveTarget, temp_name: &str) -> io::Result
     // If both failed, the disk error is the cause.
     let file = file?;
     let bytes = encode_result?;
+    // Only now is the old file replaced. Each error above drops the temporary file instead.
     file.commit(&target.name)?;
     Ok(bytes)
 }

@@ -54,7 +54,7 @@ impl Follower {
             }
             Ok(true)
         };
-        rollback::save_commands(node, (Cause::Region, &label), add_units).await?;
+        rollback::save_commands(node, Cause::Region, &label, add_units).await?;
         // Slots whose lost units were not all found in the logs are saved whole, like unrelated
         // ones.
         unrelated.extend(&surplus.slots());
