@@ -10,7 +10,7 @@ use crate::node::Node;
 use crate::node::shutdown::ReplicaCatchUp;
 use crate::platform::clock;
 use crate::replication::UNTIL_RELEASED;
-use crate::replication::session::{Replica, ReplicaState};
+use crate::replication::replicas::{Replica, ReplicaState};
 use crate::services::pause::Paused;
 
 /// Recheck interval when no acknowledgement arrives.

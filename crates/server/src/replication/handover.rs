@@ -14,7 +14,7 @@ use tokio::sync::Notify;
 use crate::execution::call::{CommandResult, Handler, NodeCall, NodeCommand};
 use crate::node::Node;
 use crate::replication::UNTIL_RELEASED;
-use crate::replication::session::{Replica, ReplicaState};
+use crate::replication::replicas::{Replica, ReplicaState};
 use crate::replication::unmanaged::{become_master, replicate_from};
 use crate::services::pause::Paused;
 

@@ -7,33 +7,30 @@ use std::io;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::task::Poll;
 use std::time::Duration;
 
-use arc_swap::ArcSwap;
-use parking_lot::Mutex;
 use slotward_commands::{CommandLookup, Flags};
-use slotward_failover::{LeaseAck, LeasePing, NodeEvent};
+use slotward_failover::{LeaseAck, NodeEvent};
 use slotward_replication::{
-    LogReader, Peer, RdbFilter, Replconf, Resume, StreamPoint, begin_stream_frame,
-    end_stream_frame, push_ack_request_frame, push_stamp_frame,
+    LogReader, RdbFilter, Replconf, Resume, StreamPoint, begin_stream_frame, end_stream_frame,
+    push_ack_request_frame, push_stamp_frame,
 };
 use slotward_resp::{Args, CommandDecoder, Decoded, Limits};
-use slotward_types::host_port;
 use slotward_types::{Millis, ReplOffset};
 use socket2::SockRef;
-use tokio::sync::{Notify, mpsc};
+use tokio::sync::mpsc;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at, timeout};
 
 use crate::execution::conn::DetachedConnection;
 use crate::execution::worker::Worker;
 use crate::node::Node;
 use crate::persistence::snapshot::PreparedSnapshot;
-use crate::platform::clock;
 use crate::platform::random::random_id;
 use crate::platform::stream::Stream;
 use crate::replication::bulk::RdbSender;
+use crate::replication::replicas::{Replica, ReplicaState};
 use crate::replication::snapshot::{Chunk, RdbBody, StartedSnapshot, new_eof_mark};
 use crate::replication::{INDEXING_OPTION, KEEPALIVE};
 use crate::services::clients::mark;
@@ -50,216 +47,6 @@ const COALESCE_WINDOW: Duration = Duration::from_micros(500);
 const TICK: Duration = Duration::from_secs(1);
 /// Timeout for an RDB-only replica to finish reading and close.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// The value of `Replica::durable` for a replica without an AOF. An offset is stored plus 1,
-/// because an AOF that is still starting reports offset 0.
-const NO_AOF: u64 = 0;
-
-/// The sync state of a replica.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum ReplicaState {
-    /// Waiting for the snapshot, or receiving it as it is generated.
-    Waiting,
-    /// Receiving a completed snapshot.
-    Sending,
-    /// Streaming the log.
-    Online,
-}
-
-impl ReplicaState {
-    /// The state as shown in `INFO`.
-    pub(crate) fn name(self) -> &'static str {
-        match self {
-            ReplicaState::Waiting => "wait_bgsave",
-            ReplicaState::Sending => "send_bulk",
-            ReplicaState::Online => "online",
-        }
-    }
-}
-
-/// A lease ping that has not been sent yet.
-#[derive(Debug, Clone, Copy)]
-struct PendingPing {
-    sent: Millis,
-    lease: Millis,
-}
-
-/// Shared state of one connected replica.
-#[derive(Debug)]
-pub(crate) struct Replica {
-    client_id: u64,
-    /// The replica's `REPLCONF` options.
-    pub(crate) peer: Peer,
-    /// The displayed address.
-    pub(crate) ip: String,
-    /// Whether the replica consumes and acknowledges the stream after the RDB. Some backup tools do
-    /// not.
-    pub(crate) is_follower: bool,
-    state: AtomicU8,
-    acked: AtomicU64,
-    /// The fsynced offset plus 1, or [`NO_AOF`].
-    durable: AtomicU64,
-    /// Monotonic time of the last acknowledgement.
-    acked_at: AtomicU64,
-    /// Whether the last acknowledgement reported an index build.
-    is_indexing: AtomicBool,
-    /// Capacity of the link's output buffer.
-    output_bytes: AtomicU64,
-    /// The next lease ping. A newer one replaces it, since that renews the lease for longer.
-    pending_ping: Mutex<Option<PendingPing>>,
-    must_disconnect: AtomicBool,
-    notify: Notify,
-}
-
-impl Replica {
-    /// Whether the replica is building search indexes.
-    pub(crate) fn is_indexing(&self) -> bool {
-        self.is_indexing.load(Ordering::Relaxed)
-    }
-
-    pub(crate) fn state(&self) -> ReplicaState {
-        match self.state.load(Ordering::Acquire) {
-            0 => ReplicaState::Waiting,
-            1 => ReplicaState::Sending,
-            _ => ReplicaState::Online,
-        }
-    }
-
-    fn set_state(&self, state: ReplicaState) {
-        self.state.store(state as u8, Ordering::Release);
-    }
-
-    /// The acknowledged offset.
-    pub(crate) fn acked(&self) -> ReplOffset {
-        ReplOffset(self.acked.load(Ordering::Acquire))
-    }
-
-    /// Memory used by the link's output buffer.
-    pub(crate) fn output_bytes(&self) -> u64 {
-        self.output_bytes.load(Ordering::Relaxed)
-    }
-
-    /// The fsynced offset, if the replica has an AOF.
-    fn durable(&self) -> Option<ReplOffset> {
-        match self.durable.load(Ordering::Acquire) {
-            NO_AOF => None,
-            stored => Some(ReplOffset(stored - 1)),
-        }
-    }
-
-    fn set_durable(&self, offset: Option<ReplOffset>) {
-        self.durable.store(offset.map_or(NO_AOF, |offset| offset.0 + 1), Ordering::Release);
-    }
-
-    /// Seconds since the last acknowledgement.
-    pub(crate) fn lag_seconds(&self) -> u64 {
-        clock::boot_now().since(Millis(self.acked_at.load(Ordering::Relaxed))).0 / 1000
-    }
-
-    fn acknowledge(&self, offset: ReplOffset) {
-        self.acked.fetch_max(offset.0, Ordering::AcqRel);
-        self.acked_at.store(clock::boot_now().0, Ordering::Relaxed);
-    }
-}
-
-/// All replicas of this node.
-#[derive(Debug, Default)]
-pub(crate) struct Replicas {
-    /// Workers read this for each batch, which must not write a shared cache line.
-    connected: ArcSwap<Vec<Arc<Replica>>>,
-    /// Notified of every acknowledgement.
-    ack_notify: Notify,
-}
-
-impl Replicas {
-    /// All replicas, in connection order.
-    pub(crate) fn all(&self) -> Vec<Arc<Replica>> {
-        Vec::clone(&self.connected.load())
-    }
-
-    fn count_online(&self, counts: impl Fn(&Replica) -> bool) -> usize {
-        let connected = self.connected.load();
-        let online = connected.iter().filter(|replica| replica.state() == ReplicaState::Online);
-        online.filter(|replica| counts(replica)).count()
-    }
-
-    /// Number of online replicas that acknowledged within `lag_seconds_max`.
-    pub(crate) fn count_good(&self, lag_seconds_max: u64) -> usize {
-        self.count_online(|replica| replica.lag_seconds() <= lag_seconds_max)
-    }
-
-    /// Number of replicas that have acknowledged the offset.
-    pub(crate) fn count_acked(&self, offset: ReplOffset) -> usize {
-        self.count_online(|replica| replica.acked() >= offset)
-    }
-
-    /// Number of replicas that have fsynced the offset.
-    pub(crate) fn count_durable(&self, offset: ReplOffset) -> usize {
-        self.count_online(|replica| replica.durable() >= Some(offset))
-    }
-
-    /// Memory used by the output buffers of all links.
-    pub(super) fn output_bytes(&self) -> u64 {
-        self.connected.load().iter().map(|replica| replica.output_bytes()).sum()
-    }
-
-    /// Notified of every acknowledgement.
-    pub(crate) fn ack_notify(&self) -> &Notify {
-        &self.ack_notify
-    }
-
-    /// Disconnects all replicas, forcing a new handshake.
-    pub(crate) fn disconnect_all(&self) {
-        for replica in self.connected.load().iter() {
-            replica.must_disconnect.store(true, Ordering::Release);
-            replica.notify.notify_one();
-        }
-    }
-
-    /// Sends the master's clock to every replica that is a member of the shard in this epoch.
-    pub(crate) fn ping(&self, ping: &LeasePing) {
-        for replica in self.connected.load().iter() {
-            if replica.peer.member.is_some_and(|member| member.epoch == ping.epoch) {
-                *replica.pending_ping.lock() =
-                    Some(PendingPing { sent: ping.sent, lease: ping.lease });
-                replica.notify.notify_one();
-            }
-        }
-    }
-
-    fn register(&self, detached: &DetachedConnection, peer: Peer, psync: bool) -> Arc<Replica> {
-        let address = detached.client.address();
-        let ip = host_port::host(&address);
-        let ip = peer.ip.clone().unwrap_or_else(|| host_port::unbracket(ip).to_owned());
-        let replica = Arc::new(Replica {
-            client_id: detached.client.id,
-            ip,
-            is_follower: psync && !peer.is_copy_only && !peer.rdb_only,
-            peer,
-            state: AtomicU8::new(ReplicaState::Waiting as u8),
-            acked: AtomicU64::new(0),
-            durable: AtomicU64::new(NO_AOF),
-            is_indexing: AtomicBool::new(false),
-            acked_at: AtomicU64::new(clock::boot_now().0),
-            output_bytes: AtomicU64::new(0),
-            pending_ping: Mutex::new(None),
-            must_disconnect: AtomicBool::new(false),
-            notify: Notify::new(),
-        });
-        self.connected.rcu(|connected| [&connected[..], std::slice::from_ref(&replica)].concat());
-        replica
-    }
-
-    fn unregister(&self, replica: &Replica) {
-        let is_other = |other: &&Arc<Replica>| other.client_id != replica.client_id;
-        self.connected.rcu(|connected| Vec::from_iter(connected.iter().filter(is_other).cloned()));
-    }
-
-    /// Whether any replica is waiting for a snapshot.
-    fn is_any_waiting(&self) -> bool {
-        self.connected.load().iter().any(|replica| replica.state() == ReplicaState::Waiting)
-    }
-}
 
 /// A replica's sync request.
 #[derive(Debug, Clone, Copy)]
