@@ -3,7 +3,7 @@
 //! Every reply is one line. All commands before `PSYNC` are pipelined; `PSYNC` is sent once their
 //! replies are accepted.
 
-use slotward_resp::encode_command;
+use slotward_resp::{ErrorCode, encode_command};
 use slotward_types::{Epoch, Incarnation, NodeId, ReplId, ReplOffset};
 
 use crate::history::Resume;
@@ -207,7 +207,7 @@ impl Handshake {
         let Some(Identities { master, .. }) = &self.params.identities else {
             return Err(HandshakeError::UnexpectedReply(text));
         };
-        if text.starts_with("-STALEEPOCH") {
+        if ErrorCode::of(&text) == ErrorCode::StaleEpoch {
             Err(HandshakeError::StaleEpoch(text))
         } else if text.starts_with('-') {
             Err(HandshakeError::Unmanaged(text))
@@ -273,7 +273,9 @@ fn check_pong(text: String) -> Result<(), HandshakeError> {
     let auth_errors = ["-NOAUTH", "-NOPERM", "-ERR operation not permitted"];
     if text.starts_with('+') || auth_errors.iter().any(|prefix| text.starts_with(prefix)) {
         Ok(())
-    } else if text.starts_with("-LOADING") || text.starts_with("-MASTERDOWN") {
+    } else if ErrorCode::of(&text) == ErrorCode::Loading
+        || ErrorCode::of(&text) == ErrorCode::MasterDown
+    {
         Err(HandshakeError::NotReady(text))
     } else {
         Err(HandshakeError::Refused(text))

@@ -10,7 +10,6 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use slotward_config::{SavePoint, Settings};
 use slotward_system::Folder;
-use slotward_types::Millis;
 use tokio::sync::oneshot;
 
 use crate::node::Node;
@@ -18,7 +17,7 @@ use crate::node::shutdown::ShutdownOptions;
 use crate::persistence::disk_monitor;
 use crate::persistence::snapshot::{self, Progress, SaveError, SaveTarget, StartedSave};
 use crate::platform::clock;
-use crate::services::pause::Paused;
+use crate::services::pause::{Paused, UNTIL_RELEASED};
 
 /// Seconds after a failure before save points trigger again.
 const RETRY_DELAY_S: i64 = 5;
@@ -28,8 +27,6 @@ const CANCEL_POLL_INTERVAL: Duration = Duration::from_millis(10);
 const FLUSH_POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// Interval between measurements of free disk space.
 const DISK_INTERVAL: Duration = Duration::from_secs(2);
-/// The deadline of a pause that lasts until it is released, or until the process exits.
-const UNTIL_RELEASED: Millis = Millis(u64::MAX);
 const STOPPING: &str = "ERR the node is stopping";
 
 /// The node's save state.

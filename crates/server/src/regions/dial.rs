@@ -9,6 +9,7 @@ use anyhow::{Context, anyhow, bail, ensure};
 use slotward_config::{Config, Settings};
 use slotward_regions::Region;
 use slotward_regions::frame::{self, Codec};
+use slotward_resp::KnownError;
 use slotward_tls::{Tls, Wire};
 use slotward_types::{NodeId, host_port};
 use tokio::io::AsyncWriteExt;
@@ -110,7 +111,7 @@ pub(super) async fn endpoint_of(node: &Node, id: NodeId) -> anyhow::Result<(Stri
         .log_in(node.connect_member(use_tls, &other.host, other.port_for(use_tls)).await?)
         .await?;
     let reply = match client.request_text(&["SLOTWARD", "REGIONPORT"]).await {
-        Err(error) if error.to_string().contains("unknown subcommand") => {
+        Err(error) if KnownError::UnknownSubcommand.matches(&error.to_string()) => {
             bail!("its version lacks the feature regions: upgrade it")
         }
         reply => reply?,

@@ -29,6 +29,7 @@ use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
+use crate::services::pause::UNTIL_RELEASED;
 use parking_lot::{Mutex, RwLock};
 use slotward_config::Settings;
 use slotward_failover::{LeaseAck, LeasePing, NodeEvent};
@@ -59,8 +60,6 @@ use times::LogTimestamps;
 
 /// The epoch of a node without sentinels, and of data that belongs to no epoch of its shard.
 const NO_EPOCH: Epoch = Epoch(0);
-/// The deadline of a pause that only its release ends.
-const UNTIL_RELEASED: Millis = Millis(u64::MAX);
 /// An empty line, which either side of a link sends while it is busy and the other side skips.
 const KEEPALIVE: &[u8] = b"\n";
 /// The option in `REPLCONF ACK <offset> INDEXING 1`, by which a replica reports that it is building

@@ -8,6 +8,9 @@ use tokio::sync::Notify;
 
 use crate::platform::clock;
 
+/// The deadline of a pause that lasts until it is released, or until the process exits.
+pub(crate) const UNTIL_RELEASED: Millis = Millis(u64::MAX);
+
 /// The commands affected by a pause.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Paused {

@@ -112,7 +112,7 @@ impl<'a> Cluster<'a> {
         {
             // A node at `maxmemory` rejects the functions; they are retried after the flush.
             set_functions(client, definitions).or_else(|error| {
-                if has_code(&error, ErrorCode::Oom) { Ok(()) } else { Err(error) }
+                if error.has_code(ErrorCode::Oom) { Ok(()) } else { Err(error) }
             })?;
         }
         if !scratch.has_begun() {

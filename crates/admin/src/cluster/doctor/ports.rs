@@ -10,7 +10,7 @@ use slotward_types::host_port;
 use super::collect::parallel_map;
 use super::facts::{Facts, Node};
 use crate::access::Access;
-use crate::client::{ClientError, TlsOptions};
+use crate::client::TlsOptions;
 use crate::cluster::status::SentinelOptions;
 
 const TIMEOUT: Duration = Duration::from_secs(2);

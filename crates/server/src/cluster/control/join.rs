@@ -21,6 +21,7 @@ use anyhow::Context;
 use parking_lot::Mutex;
 use slotward_config::{SentinelAddress, Settings};
 use slotward_failover::Entry;
+use slotward_resp::{KnownError, known_error};
 use slotward_topology::SharedStateKind;
 use slotward_types::{Epoch, Millis, NodeId};
 use socket2::{Domain, Socket, Type};
@@ -50,7 +51,6 @@ const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(10);
 const PAUSE_MAX: Millis = Millis(3000);
 /// The reply of a node that meets itself.
 const MYSELF: &str = "MYSELF";
-const BUSY: &str = "TRYAGAIN this node is joining others";
 
 /// The configuration of an embedded sentinel.
 pub struct EmbeddedSentinelConfig {
@@ -166,7 +166,9 @@ pub(crate) async fn meet(
         match join_with(node, &host, port, cport).await {
             Ok(JoinOutcome::SameGroup) => break,
             Ok(JoinOutcome::Myself | JoinOutcome::Rejoined) => return Ok("OK".to_owned()),
-            Err(JoinError::Refused(text)) if text == BUSY && Instant::now() < deadline => {
+            Err(JoinError::Refused(text))
+                if KnownError::Joining.matches(&text) && Instant::now() < deadline =>
+            {
                 // Jitter, so that two nodes waiting for each other do not retry simultaneously.
                 let jitter_ms = node.cluster.slot_map.load().me().map_or(0, |me| me.as_bytes()[0]);
                 sleep(Duration::from_millis(20 + u64::from(jitter_ms))).await;
@@ -303,7 +305,7 @@ pub(crate) async fn on_meet(
     }
     let mut own_group = timeout(LOCK_TIMEOUT, node.cluster.sentinel_group.lock())
         .await
-        .map_err(|_| BUSY.to_owned())?;
+        .map_err(|_| known_error::JOINING.to_owned())?;
     match (&*own_group, peer_group) {
         (Some(local_group), Some(peer_group)) if local_group.group != peer_group.group => {
             return Err(
@@ -328,10 +330,8 @@ async fn bootstrap_group(
     let mut voters = node.cluster.sentinel_host.voters.subscribe();
     spawn_sentinel(node, announced_host(&settings, "", &[peer]), Vec::new()).await?;
     let result = timeout(BOOTSTRAP_TIMEOUT, voters.wait_for(Option::is_some)).await;
-    let (group, voters) = result
-        .ok()
-        .and_then(|known| known.ok()?.clone())
-        .ok_or("ERR timed out forming the sentinel group")?;
+    let (group, voters) =
+        result.ok().and_then(|known| known.ok()?.clone()).ok_or(known_error::FORMING_TIMED_OUT)?;
     enter_group(node, own_group, SentinelGroup::of_cluster(group, &voters)?).await
 }
 

@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use anyhow::Context;
 use parking_lot::Mutex;
 use slotward_failover::{Entry, NodeRole, PromotionBasis, Registration, Rejected, apply};
+use slotward_resp::known_error;
 use slotward_topology::{Member, Phase, SlotMap, SlotRanges, Topology};
 use slotward_types::Epoch;
 
@@ -154,7 +155,7 @@ impl LocalAuthority {
         change: ClusterChange,
     ) -> Result<String, ClusterChangeError> {
         if self.frozen.load(Ordering::SeqCst) {
-            return Err("TRYAGAIN this node is joining others".into());
+            return Err(known_error::JOINING.into());
         }
         if let ClusterChange::Replicate(master) = change {
             return Err(Rejected::UnknownNode(master).into());

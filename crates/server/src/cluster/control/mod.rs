@@ -39,6 +39,7 @@ use arc_swap::ArcSwap;
 use slotward_config::{SentinelAddress, Settings};
 use slotward_failover::{Entry, NodeConfig, NodeState, Registration};
 use slotward_net::LocalHost;
+use slotward_resp::known_error;
 use slotward_topology::{ClientEndpoints, Health, Member, NodeKind, Topology};
 use slotward_types::{Epoch, Millis, NodeId};
 use tokio::sync::{mpsc, oneshot};
@@ -185,7 +186,7 @@ pub(crate) fn has_sentinels(node: &Node) -> bool {
 pub(crate) async fn status(node: &Node) -> Result<String, String> {
     let (reply_tx, reply) = oneshot::channel();
     if !has_sentinels(node) {
-        return Err("ERR this node has no sentinels".to_owned());
+        return Err(known_error::NO_SENTINELS.to_owned());
     }
     send_to_agent(node, Input::Status(reply_tx));
     let document = reply.await.map_err(|_| NODE_STOPPING)?;
@@ -220,7 +221,7 @@ pub(crate) async fn last_topology(node: &Node) -> Option<String> {
 pub(crate) async fn rebuild(node: &Node) -> Result<(), String> {
     let (reply_tx, reply) = oneshot::channel();
     send_to_agent(node, Input::Rebuild(reply_tx));
-    reply.await.map_err(|_| "ERR this node has no sentinels")?
+    reply.await.map_err(|_| known_error::NO_SENTINELS)?
 }
 
 /// Returns the health of all nodes, using local state for whether this master is serving.

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use slotward_failover::{Entry, Outcome, Rejected};
+use slotward_resp::known_error::UNKNOWN_OUTCOME;
 use slotward_topology::{SharedState, SharedStateKind};
 use slotward_types::NodeId;
 use tokio::time::{Instant, sleep};
@@ -17,7 +18,6 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// Timeout of one attempt. Generous, because a busy group is slow and an unknown outcome is worse
 /// than a delay.
 const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(5);
-const UNKNOWN_OUTCOME: &str = "ERR the sentinels did not answer in time; the change may still come";
 
 /// Proposes an entry, and returns a topology version that includes it. Retries while there is no
 /// leader or a new node has not registered yet, because tools that create a cluster treat the first

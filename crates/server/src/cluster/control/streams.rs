@@ -14,6 +14,7 @@ use slotward_proto::control::{
 };
 use slotward_proto::{FromNode, FromSentinel};
 use slotward_topology::{Member, Topology};
+use slotward_types::Backoff;
 use tokio::sync::mpsc;
 use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
@@ -29,10 +30,9 @@ const OUTBOX_CAPACITY: usize = 256;
 const OPEN_TIMEOUT: Duration = Duration::from_secs(3);
 /// The HTTP/2 keepalive interval and timeout.
 const KEEP_ALIVE: Duration = Duration::from_secs(1);
-/// Initial and maximum reconnect backoff. The first retry falls within the fast path's reconnect
-/// wait.
-const RECONNECT_BACKOFF: (Duration, Duration) =
-    (Duration::from_millis(10), Duration::from_millis(500));
+/// The first retry falls within the fast path's reconnect wait.
+const RECONNECT_BACKOFF: Backoff =
+    Backoff::new(Duration::from_millis(10), Duration::from_millis(500));
 /// Being rejected for this long indicates a live duplicate process: an exited process would have
 /// timed out sooner.
 const DUPLICATE_AFTER: Duration = Duration::from_secs(3);
@@ -138,7 +138,7 @@ impl Sentinel {
         directory: Arc<Directory>,
         inbox: mpsc::UnboundedSender<Input>,
     ) {
-        let mut backoff = RECONNECT_BACKOFF.0;
+        let mut backoff = RECONNECT_BACKOFF;
         let mut logged_errors = BTreeSet::new();
         let mut refused_since = None;
         while !inbox.is_closed() {
@@ -152,7 +152,7 @@ impl Sentinel {
             match result {
                 Ok(()) => {
                     tracing::info!("the stream to sentinel {} ended", self.name);
-                    backoff = RECONNECT_BACKOFF.0;
+                    backoff.reset();
                     logged_errors.clear();
                 }
                 Err(status) => {
@@ -165,8 +165,7 @@ impl Sentinel {
                     }
                 }
             }
-            tokio::time::sleep(backoff).await;
-            backoff = (backoff * 2).min(RECONNECT_BACKOFF.1);
+            tokio::time::sleep(backoff.next_delay()).await;
         }
     }
 

@@ -78,11 +78,11 @@ fn single_node_cluster_serves_before_and_after_restart() {
     let slot = Slot::new(5).unwrap();
     let first = node();
     let authority = directory.authority(&first);
-    assert!(!first.served_slots.contains(slot), "it owns nothing yet");
+    assert!(!first.cluster.served_slots.contains(slot), "it owns nothing yet");
     let add = || ClusterChange::AddSlots(Slot::all().collect());
     assert_eq!(change(&first, &authority, add()), Ok("OK".to_owned()));
-    assert!(first.served_slots.contains(slot));
-    assert_eq!(first.slot_map.load().route(slot, false, true), Route::Serve);
+    assert!(first.cluster.served_slots.contains(slot));
+    assert_eq!(first.cluster.slot_map.load().route(slot, false, true), Route::Serve);
     let busy = change(&first, &authority, add());
     assert_eq!(busy, Err("ERR Slot 0 is already busy".to_owned()));
     let other = ClusterChange::Replicate(NodeId::from_bytes([2; 20]));
@@ -91,13 +91,13 @@ fn single_node_cluster_serves_before_and_after_restart() {
 
     let second = node();
     let authority = directory.authority(&second);
-    assert!(second.served_slots.contains(slot), "what was decided is on its disk");
-    let map = second.slot_map.load_full();
+    assert!(second.cluster.served_slots.contains(slot), "what was decided is on its disk");
+    let map = second.cluster.slot_map.load_full();
     let shard = map.topology().shard_of(me().node).unwrap();
     assert_eq!((shard.master, shard.epoch), (map.topology().nodes[&me().node].member(), Epoch(2)));
     let reset = ClusterChange::Reset { hard: false };
     assert_eq!(change(&second, &authority, reset), Ok("OK".to_owned()));
-    assert!(!second.served_slots.contains(slot));
+    assert!(!second.cluster.served_slots.contains(slot));
 }
 
 #[test]

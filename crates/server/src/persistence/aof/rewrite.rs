@@ -10,12 +10,12 @@
 
 use std::io;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use slotward_config::Settings;
 use slotward_persistence::Disk;
 use slotward_persistence::aof::{AofPart, BaseFormat, GrowthLimits, Retry, RewriteBackoff};
-use slotward_types::Millis;
+use slotward_types::{Backoff, Millis};
 use tokio::sync::oneshot;
 
 use super::{Aof, Phase, commands_base, directory};
@@ -24,8 +24,8 @@ use crate::persistence::snapshot::{Progress, SaveTarget, begin_save};
 use crate::platform::clock;
 use crate::platform::random::random_id;
 
-/// Initial and maximum retry delay after failing to start the AOF.
-const RETRY_DELAY_MS: (u64, u64) = (1000, 60_000);
+/// The delay after failing to start the AOF.
+const RESTART_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
 
 /// The effect of a rewrite on the AOF.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -47,7 +47,8 @@ pub(super) struct Rewrites {
     /// The AOF must be restarted from scratch.
     needs_restart: bool,
     restart_at: Millis,
-    restart_delay_ms: u64,
+    /// Set while restarts fail.
+    restart_backoff: Option<Backoff>,
     backoff: RewriteBackoff,
     /// Number of rewrites started.
     pub(super) count: u64,
@@ -238,11 +239,10 @@ fn on_end(node: &Arc<Node>, kind: RewriteKind, succeeded: bool) {
         return;
     }
     if succeeded {
-        rewrites.restart_delay_ms = 0;
+        rewrites.restart_backoff = None;
     } else if is_enabled {
-        let delay = (rewrites.restart_delay_ms * 2).clamp(RETRY_DELAY_MS.0, RETRY_DELAY_MS.1);
-        rewrites.restart_delay_ms = delay;
-        rewrites.restart_at = Millis(clock::boot_now().0 + delay);
+        let delay = rewrites.restart_backoff.get_or_insert(RESTART_BACKOFF).next_delay();
+        rewrites.restart_at = clock::boot_now() + Millis(delay.as_millis() as u64);
         rewrites.needs_restart = true;
     }
 }
