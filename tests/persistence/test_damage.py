@@ -156,3 +156,23 @@ def test_an_emptied_base_stops_the_start(start_node):
     last_file(node, "*.base.rdb").write_bytes(b"")
     assert "is empty" in refusal(node)
     assert run_binary("check", "aof", node.folder)[0] == 1
+
+
+def test_removing_obsolete_files_spares_the_current_one(start_node):
+    node = start_node(*AOF, "--appendfsync", "always", "--aof-disable-auto-gc", "yes", "--save", "")
+
+    def rewrites_ended():
+        info = node.info("persistence")
+        return int(info["aof_rewrite_in_progress"]) + int(info["aof_rewrite_scheduled"]) == 0
+
+    node.call("CONFIG", "SET", "appendonly", "no")
+    node.call("BGREWRITEAOF")
+    eventually(rewrites_ended, "a base without an increment")
+    node.call("CONFIG", "SET", "appendonly", "yes")
+    eventually(rewrites_ended, "the AOF to start")
+    node.call("SET", "key", 1)
+    node.call("CONFIG", "SET", "aof-disable-auto-gc", "no")
+    manifest = node.folder / "appendonlydir" / "appendonly.aof.manifest"
+    eventually(lambda: "type h" not in manifest.read_text(), "the obsolete files to be removed")
+    node.kill()
+    assert node.start().call("GET", "key") == "1"

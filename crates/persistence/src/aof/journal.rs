@@ -114,11 +114,12 @@ impl Journal {
     /// # Errors
     /// If the manifest exists but cannot be read or parsed.
     pub fn open(disk: Arc<dyn Disk>, names: FileNames) -> Result<Journal, OpenError> {
-        let manifest = match read(&*disk, &names.manifest()) {
+        let mut manifest = match read(&*disk, &names.manifest()) {
             Ok(bytes) => Manifest::parse(&bytes)?,
             Err(error) if error.kind() == io::ErrorKind::NotFound => Manifest::default(),
             Err(error) => return Err(error.into()),
         };
+        manifest.keep_live_files();
         Ok(Journal { disk, names, manifest, is_manifest_durable: true, open: None })
     }
 

@@ -196,8 +196,19 @@ impl Manifest {
 
     /// The increment with the next sequence number.
     pub fn next_increment(&self, names: &FileNames) -> AofPart {
-        let sequence = self.increments.last().map_or(0, |last| last.sequence) + 1;
+        let mut sequence = self.increments.last().map_or(0, |last| last.sequence) + 1;
+        // Without a live increment, numbering starts over. The name of an obsolete file must not
+        // return, or that file's removal would delete the new one.
+        while self.history.iter().any(|part| part.name == names.increment(sequence)) {
+            sequence += 1;
+        }
         AofPart { name: names.increment(sequence), sequence }
+    }
+
+    /// Takes the files in use off the list of obsolete ones. Version 0.3 could list a file as both.
+    pub(super) fn keep_live_files(&mut self) {
+        let live: Vec<String> = self.parts().map(|part| part.name.clone()).collect();
+        self.history.retain(|part| !live.contains(&part.name));
     }
 
     /// Replaces the old base, and the increments before sequence `from`, with a new base.

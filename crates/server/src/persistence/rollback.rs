@@ -258,7 +258,9 @@ pub(crate) async fn save_data_set(node: &Arc<Node>, label: &str) -> anyhow::Resu
 
 /// Writes the keys of slots that this node's shard does not own.
 pub(crate) async fn save_slots(node: &Arc<Node>, slots: &SlotRanges) -> anyhow::Result<()> {
-    let label = format!("{}-at-{}", slots.count(), node.replication.offset());
+    // A label that already has a file is skipped, so other slots at this offset need another one.
+    let first = slots.slots().next().map_or(0, Slot::get);
+    let label = format!("{}-from-{first}-at-{}", slots.count(), node.replication.offset());
     save_keys(
         node,
         "slots",

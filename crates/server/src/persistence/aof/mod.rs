@@ -359,6 +359,8 @@ fn open_journal(node: &Node, settings: &Settings) -> anyhow::Result<Journal> {
     std::fs::create_dir_all(&path).map_err(|error| {
         anyhow::anyhow!("Can't open or create append-only dir {}: {error}", settings.appenddirname)
     })?;
+    // The directory may be new. If a crash lost its name, it would lose the files in it too.
+    slotward_system::sync_folder(Path::new(&settings.dir))?;
     let disk = Watched { inner: directory(settings), user: Arc::clone(&node.persistence.disk.aof) };
     Ok(Journal::open(Arc::new(disk), names(settings))?)
 }

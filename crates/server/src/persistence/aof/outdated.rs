@@ -12,7 +12,7 @@ use std::io::{self, Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use anyhow::bail;
+use anyhow::{Context, bail};
 use slotward_config::Settings;
 use slotward_keyspace::EncodingLimits;
 use slotward_persistence::aof::{Journal, is_seal};
@@ -209,25 +209,42 @@ fn warn_about_later_snapshot(settings: &Settings, aof: &Fingerprint) {
 }
 
 /// Keeps the AOF's files under another name if they may hold writes that the data set lacks. A new
-/// base is about to replace them.
-pub(super) fn back_up_if_diverged(node: &Node) {
+/// base is about to replace them, and must not be installed if this fails.
+pub(super) fn back_up_if_diverged(node: &Node) -> anyhow::Result<()> {
     let settings = node.live.load().settings.clone();
     let label =
         node.persistence.aof.outdated.lock().as_ref().map(|outdated| outdated.label.clone());
-    let Some(hash) = label.as_ref().and_then(|label| label.strip_suffix(DIVERGED)) else { return };
-    let name = format!("{}.replaced-{hash}", settings.appenddirname);
-    let backup = Path::new(&settings.dir).join(&name);
-    let link_files = || -> anyhow::Result<()> {
-        let mut paths = fingerprint(&settings)?.map(|aof| aof.paths).unwrap_or_default();
-        paths.push(aof_path(&settings).join(names(&settings).manifest()));
-        fs::create_dir(&backup)?;
-        for path in paths {
-            fs::hard_link(&path, backup.join(path.file_name().unwrap_or_default()))?;
-        }
-        Ok(())
+    let Some(hash) = label.as_ref().and_then(|label| label.strip_suffix(DIVERGED)) else {
+        return Ok(());
     };
-    match link_files() {
-        Ok(()) => tracing::warn!("the old AOF was never loaded, and is kept as {name}"),
-        Err(error) => tracing::warn!("cannot keep the old AOF as {name}: {error:#}"),
+    let name = format!("{}.replaced-{hash}", settings.appenddirname);
+    if !Path::new(&settings.dir).join(&name).is_dir() {
+        copy_aof(&settings, &name).with_context(|| format!("cannot keep the old AOF as {name}"))?;
     }
+    tracing::warn!("the old AOF was never loaded, and is kept as {name}");
+    Ok(())
+}
+
+/// Copies the AOF to a directory beside it, which gets `name` only once it is complete.
+fn copy_aof(settings: &Settings, name: &str) -> anyhow::Result<()> {
+    let parent = Path::new(&settings.dir);
+    let unfinished = parent.join(format!("temp-{name}"));
+    if unfinished.exists() {
+        fs::remove_dir_all(&unfinished)?;
+    }
+    fs::create_dir(&unfinished)?;
+    let mut paths = fingerprint(settings)?.map(|aof| aof.paths).unwrap_or_default();
+    paths.push(aof_path(settings).join(names(settings).manifest()));
+    // A single-file AOF has no manifest.
+    for path in paths.iter().filter(|path| path.exists()) {
+        let copy = unfinished.join(path.file_name().unwrap_or_default());
+        // Some file systems have no hard links.
+        if fs::hard_link(path, &copy).is_err() {
+            fs::copy(path, &copy)?;
+            fs::File::open(&copy)?.sync_all()?;
+        }
+    }
+    slotward_system::sync_folder(&unfinished)?;
+    fs::rename(&unfinished, parent.join(name))?;
+    Ok(slotward_system::sync_folder(parent)?)
 }

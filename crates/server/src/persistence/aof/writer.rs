@@ -578,7 +578,7 @@ impl Writer {
         first_increment: Option<u64>,
     ) -> anyhow::Result<Vec<AofPart>> {
         // Before the installation, while the manifest still lists the old files.
-        outdated::back_up_if_diverged(&self.node);
+        outdated::back_up_if_diverged(&self.node)?;
         let journal = self.journal()?;
         let was_provisional = journal.is_provisional();
         journal.install_base(base, first_increment)?;
