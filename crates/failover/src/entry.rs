@@ -280,7 +280,8 @@ pub struct Registration {
     pub kind: NodeKind,
     /// Failure domain, may be empty.
     pub zone: String,
-    /// The node's `replica-priority`. A node with priority 0 is never promoted.
+    /// The node's `replica-priority`. A replica with priority 0 is not added to the in-sync set,
+    /// but an operator can force its promotion.
     pub priority: u32,
     /// Client-facing addresses that supplement or override the host and ports.
     pub for_clients: ClientEndpoints,
@@ -324,7 +325,7 @@ pub enum PromotionBasis {
     /// The shard has never served.
     NeverServed,
     /// An operator, or `stale-replica-failover`, accepts the data loss of promoting a member
-    /// outside the in-sync set.
+    /// outside the in-sync set. Also used for a restarted member that has the most surviving data.
     Forced,
 }
 

@@ -7,13 +7,17 @@
 //! - [`SentinelMachine`]: a sentinel's view of the nodes, its revocations and, on the Raft leader,
 //!   the failovers.
 //!
-//! Each rule of the failover protocol (docs/internals/failover.md) is enforced in one place and
-//! asserted in release builds: conditional entries in `state` (3, 4, 5, 7), acknowledgements in
-//! `SentinelMachine::acknowledge` (1, 2, 4), promises in `NodeMachine::on_lease_ping` and
-//! `promise_expiry` (2, 6), leases in `node/master.rs` (2, 3, 8), the durable epoch in
-//! `NodeMachine::raise_epoch` and `reconcile_role` (1, 7), candidate selection in
-//! `sentinel/leader.rs` (4, 5). The data plane enforces rules 9 and 10, using the epoch of every
+//! docs/internals/failover.md defines the terms and numbers the rules. All but rule 8 are asserted
+//! in release builds. They are enforced by conditional entries in `state` (3, 4, 5, 7),
+//! acknowledgements in `SentinelMachine::acknowledge` (1, 2, 4), promises in
+//! `NodeMachine::on_lease_ping` and `promise_expiry` (2, 6), leases in `node/master.rs` (2, 3, 8),
+//! the durable epoch in `NodeMachine::raise_epoch` and `reconcile_role` (1, 7), candidate selection
+//! in `sentinel/leader.rs` (4, 5). The data plane enforces rules 9 and 10, using the epoch of every
 //! role change and the expiry time of every lease.
+//!
+//! A node makes two kinds of promise. By acknowledging a lease, it promises not to serve until that
+//! lease expires (rule 6). By replying to a [`Prepare`], it promises an epoch: it never acts in an
+//! older one again (rule 7).
 //!
 //! # Why a promotion is safe
 //!
@@ -25,7 +29,7 @@
 //!   of them (rules 1 and 2).
 //! - **The replicas' lease.** The candidate is in the in-sync set, so that lease needs its
 //!   acknowledgement (rule 3). It stops acknowledging when it promises the next epoch, and serves
-//!   only once its last promise has expired (rule 6).
+//!   only once the last lease that it acknowledged has expired (rule 6).
 //!
 //! The waits are skipped only if the old master can hold no lease: it never served, it consented
 //! (rule 7), or its streams closed and it is taken to have exited (rule 10). The log accepts one
@@ -45,7 +49,7 @@
 //! before the shard's first write.
 //!
 //! **Fast failover** (M's process exited, so the kernel closed its streams):
-//! 1. S: [`SentinelEvent::StreamClosed`] → `Probe`; connections are refused for `reconnect_wait` →
+//! 1. S: [`SentinelEvent::StreamClosed`] → `Probe`; no connection succeeds for `reconnect_wait` →
 //!    revoke *e*, `Persist`, then [`Vote`] `gone` to all S. R likewise: `LinkDown { closed }` →
 //!    `ProbeMaster`.
 //! 2. L, with votes of a majority: [`Prepare`] *e+1* to every member.
@@ -85,8 +89,9 @@
 //! The state machines delay any effect that depends on durable state. The I/O layer only has to
 //! acknowledge `Persist` after fsyncing the file and its directory. A vote therefore follows the
 //! durable revocation, and both a [`Prepared`] and any action in an epoch follow the durable
-//! promise. Only the newest `Persist` matters: the I/O layer may skip superseded ones. A node
-//! increments and fsyncs its incarnation before creating its state machine.
+//! promise, unless the node's disk is unhealthy or a master's is slow (`node/machine/persist.rs`).
+//! Only the newest `Persist` matters: the I/O layer may skip superseded ones. A node fsyncs a new,
+//! higher incarnation before creating its state machine.
 //!
 //! The `sentinel` crate defines the Raft log format, using the `serde` derives here. The `proto`
 //! crate defines the message format.

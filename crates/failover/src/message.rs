@@ -196,7 +196,7 @@ pub struct Prepared {
     pub history: ReplPosition,
     /// Whether the sender's replication link closed because the previous epoch's master exited.
     pub master_gone: bool,
-    /// Whether this incarnation was the serving master in the previous epoch.
+    /// Whether the sender's topology names this incarnation as master, whether or not it served.
     pub was_master: bool,
 }
 

@@ -482,7 +482,7 @@ fn is_master(shard: &Shard, member: Member) -> bool {
 }
 
 /// The only place where a master changes. The old master stays in the in-sync set until the new
-/// master's first proposal removes it (rule 5).
+/// master removes it (rule 5), unless the basis resets the set.
 fn promote(
     topology: &mut Topology,
     id: ShardId,

@@ -34,7 +34,8 @@
 //!
 //! - Their writes do not mix, because data crosses only within a term ([`Region::serves`]).
 //! - One primary remains once they are in contact. The regions never take the same term, and the
-//!   lower term follows the higher ([`Region::on_peer`]).
+//!   lower term follows the higher. If the lower was forced later, it takes a still higher term
+//!   instead ([`Region::on_peer`]).
 //! - The loser's extra writes are found by their eras (rule 9), and are saved to rollback files
 //!   before their slots are replaced ([`Resync`], rule 11).
 

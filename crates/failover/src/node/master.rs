@@ -187,7 +187,8 @@ impl Mastership {
     /// The time until which no other node can accept writes, as far as this node knows.
     ///
     /// With `stale_failover` every replica is a possible successor, so replica promises count only
-    /// if all replicas are in sync.
+    /// if all replicas are in sync. This is the master's own setting; the leader checks the
+    /// candidate's.
     pub(super) fn lease_until(
         &self,
         shard: &Shard,

@@ -57,7 +57,7 @@ pub struct NodeState {
 /// A node's startup configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeConfig {
-    /// The node's registration. `member.incarnation` is already incremented and persisted.
+    /// The node's registration. `member.incarnation` is new and already persisted.
     pub registration: Registration,
     /// The number of configured sentinels. With 0, the node owns its topology and needs no lease.
     pub sentinel_count: u32,

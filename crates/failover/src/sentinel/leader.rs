@@ -637,8 +637,8 @@ impl Failover {
     }
 
     /// Selects a member outside the in-sync set: the operator's choice or, after a delay, a member
-    /// with the most data or with `stale-replica-failover`. Such a member has made no promise, so
-    /// the master's lease from other replicas must expire first.
+    /// with the most data or with `stale-replica-failover`. The master's lease does not depend on
+    /// such a member's promise, so the leader waits for that lease to expire.
     fn choose_forced(&self, now: Millis, view: &LeaderView<'_>, shard: &Shard) -> Decision {
         let timing = &view.topology.timing;
         let may_be_forced = |reply: &Prepared| {
@@ -659,7 +659,8 @@ impl Failover {
             self.valid_replies(view, shard).filter(is_eligible).copied().collect();
         // The candidate cannot outwait the replicas' lease, so the leader does, unless the master
         // has replied that it halted. This fences only a master that has an in-sync replica which
-        // the prepare reaches, or that depends on the sentinels' lease (`stale-replica-failover`).
+        // the prepare reaches promptly, since the wait starts with the failover, or that depends on
+        // the sentinels' lease (`stale-replica-failover`).
         let has_halted =
             self.replies.get(&shard.master.node).is_some_and(|old| old.from == shard.master);
         let is_fenced =

@@ -116,7 +116,7 @@ pub struct NodeStatus {
     pub connected: bool,
     /// Subjectively down.
     pub sdown: bool,
-    /// Objectively down (a master; known to the leader, and to others from the topology's epoch).
+    /// Objectively down: the node is a master, and a majority has voted that it cannot reach it.
     pub odown: bool,
     /// Whether this sentinel, as leader, has a failover of the node's shard in progress.
     pub failing_over: bool,

@@ -1,7 +1,10 @@
 //! The periodic exchange of state with the other region, which also drives a switch.
 //!
-//! Every master takes part, so that any of them can learn of a newer term. Only the coordinator
-//! adopts definitions and takes over.
+//! Every master takes part, so that any of them can learn of a newer term. Only the follower's
+//! coordinator, the first of [`members::masters`], adopts definitions (functions, indexes and
+//! users) and takes over.
+//!
+//! Rule numbers refer to docs/internals/cross-region.md.
 
 use std::convert::Infallible;
 use std::rc::Rc;
@@ -44,7 +47,8 @@ pub(super) async fn run(worker: Rc<Worker>, master: Master, pair: u64) {
     let node = &master.node;
     let mut exchanger = Exchanger { worker, master: master.clone(), follower: None };
     let exchanging = async {
-        // The other region commits a new pairing a moment later.
+        // The first failure is not reported: the two regions commit a new pairing one after the
+        // other.
         let Err(_first) = exchanger.exchange().await;
         loop {
             sleep(RETRY_DELAY).await;
@@ -174,7 +178,8 @@ async fn shares_lineage(node: &Arc<Node>) -> bool {
 
 /// Reacts to the other region's state, and describes this one.
 pub(super) async fn reply(node: &Arc<Node>, request: &Exchange) -> anyhow::Result<Summary> {
-    // A master with a lease is not cut off from its region.
+    // Only a master with a lease replies, since any other may have been replaced. Its state may
+    // still be outdated, which `Region::on_peer` allows for.
     Master::new(node)?;
     pairing::ensure_paired(node, &request.region)?;
     transition(node, |own| own.on_peer(&request.region)).await?;

@@ -1,4 +1,6 @@
 //! This node as its shard's master, for one epoch.
+//!
+//! Rule numbers refer to docs/internals/cross-region.md.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

@@ -1,7 +1,8 @@
 //! Changes of the region's state in the Raft log: `follow`, `unfollow` and `switch`.
 //!
 //! [`Region`] decides each step of a switch, and explains why it is safe. This module commits the
-//! steps, and checks an operator's command before its first one.
+//! steps, and checks an operator's command before its first one. Rule numbers refer to
+//! docs/internals/cross-region.md.
 //!
 //! **Invariant:** a state is committed only if the state that it was computed from is still
 //! current. Any master may propose a step, and a takeover may race with a timeout. Only one of two
@@ -189,8 +190,8 @@ pub(super) async fn region_facts(node: &Arc<Node>) -> anyhow::Result<Vec<NodeFac
 
 /// Checks that a node can hold its part of the source's data.
 ///
-/// The primary accepts writes without asking the follower, so one that the follower cannot apply
-/// would stop its slot later.
+/// The primary accepts writes without asking the follower, so a write that the follower cannot
+/// apply would stop its slot later.
 fn check_follower(own: &NodeFacts, sources: &[NodeFacts], replace: bool) -> anyhow::Result<()> {
     let address = &own.address;
     let mut bytes = 0;
