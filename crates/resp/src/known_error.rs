@@ -130,9 +130,13 @@ impl KnownError {
     }
 }
 
-/// The error that made `EXEC` fail, or the reply itself if it is another error.
-pub fn abort_cause(reply: &str) -> &str {
-    reply.strip_prefix("EXECABORT Transaction discarded because of: ").unwrap_or(reply)
+/// The error that made `EXEC` or `MIGRATE` fail, or the reply itself if it quotes no other error.
+pub fn root_cause(reply: &str) -> &str {
+    let prefixes = [
+        "EXECABORT Transaction discarded because of: ",
+        "ERR Target instance replied with error: ",
+    ];
+    prefixes.iter().find_map(|prefix| reply.strip_prefix(prefix)).unwrap_or(reply)
 }
 
 #[cfg(test)]
@@ -156,5 +160,6 @@ mod tests {
             assert!(known.matches(reply), "{reply}");
         }
         assert!(!KnownError::Unsupported.matches("ERR Unknown node bedc9bbd"));
+        assert_eq!(root_cause("ERR Target instance replied with error: NOPERM no"), "NOPERM no");
     }
 }

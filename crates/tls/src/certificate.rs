@@ -23,7 +23,7 @@ impl<'a> Certificate<'a> {
 
     /// Whether this is an X.509 v1 certificate, which has no extensions.
     pub(crate) fn is_version_1(&self) -> bool {
-        self.0.version() == X509Version::V1
+        self.0.version() == X509Version::V1 && self.0.extensions().is_empty()
     }
 
     /// The `SubjectPublicKeyInfo`, as a complete DER element.

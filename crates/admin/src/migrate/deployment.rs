@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow};
 use slotward_client::cluster::{Pipeline, Request, Transport, route_blocking};
-use slotward_resp::known_error::abort_cause;
+use slotward_resp::known_error::root_cause;
 use slotward_resp::{ErrorCode, KnownError, Value};
 use slotward_types::Slot;
 
@@ -35,7 +35,7 @@ pub(super) fn is_transient(error: &anyhow::Error) -> bool {
 }
 
 fn is_transient_reply(text: &str) -> bool {
-    let cause = abort_cause(text);
+    let cause = root_cause(text);
     ErrorCode::of(cause).is_transient() || KnownError::WaitOnReplica.matches(cause)
 }
 

@@ -89,7 +89,8 @@ pub async fn route<T: Transport>(
     transport: &mut T,
     requests: &[T::Request],
 ) -> Result<Vec<Value>, T::Error> {
-    let started = Instant::now();
+    // The first attempt may be slow, and must not use up the time for retries.
+    let mut first_reply_at = None;
     let mut backoff = BACKOFF;
     let mut replies = vec![Value::Null; requests.len()];
     let mut pending: Vec<Pending> = (0..requests.len()).map(Pending::to_owner).collect();
@@ -98,7 +99,8 @@ pub async fn route<T: Transport>(
         let received = transport.send(&pipelines).await?;
         let senders = store_replies(&pipelines, received, &mut replies);
 
-        let may_retry = started.elapsed() < transport.retry_timeout();
+        let may_retry =
+            first_reply_at.get_or_insert_with(Instant::now).elapsed() < transport.retry_timeout();
         let mut must_wait = false;
         for Pending { index, redirects, .. } in std::mem::take(&mut pending) {
             let reply = &replies[index];

@@ -90,8 +90,12 @@ impl Pipeline<'_, Request> {
         let mut replies = replies.into_iter();
         let mut outcomes = Vec::with_capacity(self.requests.len());
         for queued in &self.requests {
+            if queued.is_asking {
+                // Even if `ASKING` was rejected, the request may have run. Only its own reply tells.
+                replies.next();
+            }
             let mut outcome = Value::Null;
-            for reply in replies.by_ref().take(queued.reply_count()) {
+            for reply in replies.by_ref().take(queued.request.reply_count) {
                 if !matches!(outcome, Value::Error(_)) {
                     outcome = reply;
                 }

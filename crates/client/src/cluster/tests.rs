@@ -98,7 +98,7 @@ fn aborted_transaction_has_the_reply_that_aborted_it() {
         Queued { request: &single, is_asking: true, index: 1 },
     ];
     let pipeline = Pipeline { address: "a:1".to_owned(), requests };
-    let replies = ["OK", "-MOVED 1 b:1", "-EXECABORT", "OK", "value"].map(reply);
+    let replies = ["OK", "-MOVED 1 b:1", "-EXECABORT", "-BUSY", "value"].map(reply);
     assert_eq!(pipeline.reply_count(), replies.len());
     assert_eq!(pipeline.outcomes(replies.to_vec()), ["-MOVED 1 b:1", "value"].map(reply));
 }

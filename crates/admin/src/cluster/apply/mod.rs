@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{bail, ensure};
 use clap::Args;
-use slotward_resp::{ErrorCode, KnownError};
+use slotward_resp::{ErrorCode, KnownError, known_error};
 use slotward_types::host_port;
 
 use super::form::NodeAddress;
@@ -202,6 +202,7 @@ struct Refused(String);
 /// Whether a retry cannot resolve the error.
 fn is_fatal(error: &anyhow::Error) -> bool {
     let is_final = |reply: &str| {
+        let reply = known_error::root_cause(reply);
         let code = ErrorCode::of(reply);
         let known = [KnownError::Unsupported, KnownError::ClusterDisabled, KnownError::ProxyPort];
         code.is_login_failure()

@@ -236,7 +236,11 @@ impl Transport for Router {
             {
                 Ok(received) => replies.extend(received),
                 Err(error) => {
-                    bail!("{} may or may not have run: {error}", requests[0].request.label)
+                    let label = &requests[0].request.label;
+                    match requests.len() - 1 {
+                        0 => bail!("{label} may or may not have run: {error}"),
+                        more => bail!("{label} and {more} more may or may not have run: {error}"),
+                    }
                 }
             }
         }
