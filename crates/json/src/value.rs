@@ -188,7 +188,7 @@ impl<'a> Value<'a> {
         let mut level = 0;
         while self.at != at {
             self = Members::of(self).enclosing(at).value;
-            level = level + 1;
+            level += 1;
         }
         (self, level)
     }

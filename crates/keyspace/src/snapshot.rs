@@ -144,7 +144,7 @@ impl WalkCursor {
     }
 
     fn next_content(&mut self) {
-        self.content_index = self.content_index + 1;
+        self.content_index += 1;
         self.slot = 0;
         self.bucket = 0;
     }

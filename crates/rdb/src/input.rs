@@ -130,7 +130,7 @@ impl<R: Read> Input<R> {
             self.crc();
             self.buffer.copy_within(self.at..self.end, 0);
             self.base_offset += self.at as u64;
-            self.end = self.end - self.at;
+            self.end -= self.at;
             self.at = 0;
             self.crc_offset = 0;
         }

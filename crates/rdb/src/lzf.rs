@@ -134,7 +134,7 @@ fn repeat_match(
         dest[1] = *literal;
         rest = &rest[1 + len..];
         earlier = &earlier[1 + len..];
-        to = to + encoded_len;
+        to += encoded_len;
     }
     (input.len() - rest.len(), to)
 }
@@ -243,7 +243,7 @@ fn expand(mut input: &[u8], out: &mut [u8]) -> Option<usize> {
                 _ => copy_literals(out, to, rest.get(..len)?)?,
             }
             input = rest.get(len..)?;
-            to = to + len;
+            to += len;
             continue;
         }
         let (len, low);

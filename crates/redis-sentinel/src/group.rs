@@ -222,7 +222,7 @@ impl Group {
                     server.script_kill_sent = false;
                 }
                 let busy =
-                    matches!(reply, Value::Error(text) if ErrorCode::of(&text) == ErrorCode::Busy);
+                    matches!(reply, Value::Error(text) if ErrorCode::of(text) == ErrorCode::Busy);
                 if busy && server.down_since.is_some() && !server.script_kill_sent {
                     server.script_kill_sent = true;
                     let script = self.settings.command("SCRIPT");

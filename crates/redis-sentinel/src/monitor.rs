@@ -550,8 +550,8 @@ pub(crate) fn is_alive(reply: &Value) -> bool {
     match reply {
         Value::Simple(text) => text == "PONG",
         Value::Error(text) => {
-            ErrorCode::of(&text) == ErrorCode::Loading
-                || ErrorCode::of(&text) == ErrorCode::MasterDown
+            ErrorCode::of(text) == ErrorCode::Loading
+                || ErrorCode::of(text) == ErrorCode::MasterDown
         }
         _ => false,
     }

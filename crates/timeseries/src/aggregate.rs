@@ -220,7 +220,7 @@ impl Aggregation {
             // No partial sum came close to overflowing, and no value is NaN.
             if abs_sum < f64::MAX / 2.0 {
                 *sum = total;
-                *count = *count + samples.len() as f64;
+                *count += samples.len() as f64;
                 return;
             }
         }

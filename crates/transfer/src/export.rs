@@ -188,5 +188,5 @@ impl Exporter {
 
 /// Whether a key pattern, rather than a command rule, denied the request.
 fn is_key_denied(reply: &Value) -> bool {
-    matches!(reply, Value::Error(text) if KnownError::KeyDenied.matches(&text))
+    matches!(reply, Value::Error(text) if KnownError::KeyDenied.matches(text))
 }

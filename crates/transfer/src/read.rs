@@ -163,7 +163,7 @@ async fn reread_with_dump(
 
 /// Whether the server has no such TTLs, or the key has been replaced since it was read.
 fn lacks_ttls(reply: &Value) -> bool {
-    matches!(reply, Value::Error(text) if KnownError::Unsupported.matches(&text) || ErrorCode::of(&text) == ErrorCode::WrongType)
+    matches!(reply, Value::Error(text) if KnownError::Unsupported.matches(text) || ErrorCode::of(text) == ErrorCode::WrongType)
 }
 
 /// Returns the compaction rules of the time series among `records`, with their source keys.

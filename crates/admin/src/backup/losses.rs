@@ -102,8 +102,8 @@ pub(super) fn list(increments: &[Increment]) -> Vec<String> {
     let segments = increments.iter().flat_map(|increment| &increment.shards);
     for loss in segments.flat_map(|segment| &segment.losses) {
         let (shards, keys) = by_second.entry((loss.second, &loss.command)).or_default();
-        *shards = *shards + 1;
-        *keys = *keys + loss.keys;
+        *shards += 1;
+        *keys += loss.keys;
     }
     let line = |((second, command), (shards, keys)): (&(i64, &str), &(usize, u64))| {
         let time = Timestamp::from_second(*second).ok()?;

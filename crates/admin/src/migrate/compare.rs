@@ -68,7 +68,7 @@ impl Comparison {
                 .collect(),
         };
         copier.copy(scan.db, different)?;
-        self.key_count = self.key_count + count;
+        self.key_count += count;
         scan.cursor = cursor;
         self.scans.pop_if(|scan| scan.cursor == "0");
         Ok(())

@@ -96,7 +96,7 @@ impl Deployment {
         };
         new.refresh().map_err(|error| match error.downcast_ref() {
             Some(ClientError::ErrorReply(node, text))
-                if ErrorCode::of(&text) == ErrorCode::NoAuth =>
+                if ErrorCode::of(text) == ErrorCode::NoAuth =>
             {
                 anyhow!(
                     "{node} requires a password: use redis://USER:PASSWORD@{node}, or a profile"

@@ -232,8 +232,8 @@ pub(super) fn raise(
             break run;
         }
         previous = Some(at);
-        at = at + run.encoded_len();
-        first = first + run.len;
+        at += run.encoded_len();
+        first += run.len;
     };
     if run.value >= value {
         return Ok(false);

@@ -288,7 +288,7 @@ async fn for_each_key(
         replies = client.pipeline(&owner, &commands[1..]).await?;
     }
     match replies.first() {
-        Some(Value::Error(text)) if KnownError::CommandDenied.matches(&text) => {
+        Some(Value::Error(text)) if KnownError::CommandDenied.matches(text) => {
             Err(ApiError::Forbidden(text.clone()))
         }
         _ => Ok(replies),

@@ -169,8 +169,8 @@ impl Writer<'_> {
                 start = end;
                 count = 0;
             }
-            end = end + member.len();
-            count = count + 1;
+            end += member.len();
+            count += 1;
         }
         self.add_chunk(&bytes[start..], count);
     }

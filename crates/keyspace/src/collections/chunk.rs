@@ -475,7 +475,7 @@ fn count_and_width(elements: &[u8]) -> Result<(usize, usize), InvalidPack> {
         };
         width = Some(if width.is_none_or(|width| width == len) { len } else { 0 });
         at = end;
-        count = count + 1;
+        count += 1;
     }
     Ok((count, width.unwrap_or(0)))
 }

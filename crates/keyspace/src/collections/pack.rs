@@ -100,7 +100,7 @@ impl Pack {
             let end = codec::checked_end(elements, at).ok_or(InvalidPack)?;
             pack_len += codec::skip_bare(elements, at) - at;
             at = end;
-            count = count + 1;
+            count += 1;
         }
         check_count(declared_count, count)?;
         let mut bytes = Blob::new();

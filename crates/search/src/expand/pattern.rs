@@ -134,13 +134,13 @@ fn matches_wildcard(pattern: &[u8], text: &[u8]) -> bool {
                 true
             }
             (Some(b'\\'), Some(byte)) if pattern.get(p + 1) == Some(byte) => {
-                p = p + 2;
-                t = t + 1;
+                p += 2;
+                t += 1;
                 true
             }
             (Some(want), Some(byte)) if want == byte => {
-                p = p + 1;
-                t = t + 1;
+                p += 1;
+                t += 1;
                 true
             }
             _ => false,

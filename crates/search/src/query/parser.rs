@@ -343,7 +343,7 @@ impl<'q> Parser<'q> {
                     self.is_in_field = true;
                     self.operand_with_patterns()?
                 };
-                self.depth = self.depth - 1;
+                self.depth -= 1;
                 self.is_in_field = false;
                 if fields != 0 && !is_param && node.as_ref().is_some_and(Node::is_empty_text) {
                     self.check_empty(&names)?;

@@ -60,7 +60,7 @@ impl<T: Copy> Sorted<T> {
                 return Position { index, ..from };
             }
             start = end;
-            step = step * 4;
+            step *= 4;
         }
         self.find(is_before)
     }

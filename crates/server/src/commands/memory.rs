@@ -158,8 +158,8 @@ fn table_bytes(call: &NodeCall<'_>, db: DbIndex) -> u64 {
         let mut locked = Locked::from(guard);
         let limits = &call.live.data.limits;
         let view = Db::new(keyspace, &mut locked, db, call.now, ExpiryPolicy::Ignore, limits);
-        bytes = bytes + view.table_bytes(*slot);
-        slots_sampled = slots_sampled + 1;
+        bytes += view.table_bytes(*slot);
+        slots_sampled += 1;
     }
     (bytes * slots.len()).checked_div(slots_sampled).unwrap_or(0) as u64
 }

@@ -34,12 +34,12 @@ impl ExecutionContext<'_> {
             return flow;
         }
         self.worker.stats.command(id.index()).rejected.add(1);
-        if ErrorCode::of(&text) == ErrorCode::ReadOnly
+        if ErrorCode::of(text) == ErrorCode::ReadOnly
             && let Some((host, port)) = self.master_for_redirect()
         {
             return self.reply_error(&format!("REDIRECT {host}:{port}"));
         }
-        if ErrorCode::of(&text) == ErrorCode::ReadOnly && self.redirect_writer() {
+        if ErrorCode::of(text) == ErrorCode::ReadOnly && self.redirect_writer() {
             return Flow::Next;
         }
         self.reply_error(text)

@@ -120,7 +120,7 @@ impl Search {
         let next = self.keyspace.next_used_slot(DbIndex(0), slot);
         let skipped = next.map_or(usize::from(Slot::COUNT), Slot::index) - slot.index();
         if skipped > 0 {
-            *position = *position + skipped as u64;
+            *position += skipped as u64;
             scan.cursor = 0;
             return IndexProgress::More;
         }

@@ -48,7 +48,7 @@ impl Shard {
     }
 
     pub(super) fn end_links(&mut self) {
-        self.generation = self.generation + 1;
+        self.generation += 1;
         self.receiver = Receiver::default();
     }
 

@@ -132,8 +132,8 @@ fn format_bytes(bytes: u64) -> String {
     let mut value = bytes as f64;
     let mut unit = 0;
     while value >= 1024.0 && unit + 1 < units.len() {
-        value = value / 1024.0;
-        unit = unit + 1;
+        value /= 1024.0;
+        unit += 1;
     }
     if unit == 0 { format!("{bytes} B") } else { format!("{value:.1} {}", units[unit]) }
 }
@@ -749,8 +749,8 @@ fn slow_commands(facts: &Facts) -> Vec<RuleHit> {
     for (node, reply) in facts.reachable() {
         for slow in reply.slowlog.iter().filter(|slow| facts.now_s - slow.at_s < HOUR_S) {
             let (count, sum, longest, nodes) = by_command.entry(&slow.command).or_default();
-            *count = *count + 1;
-            *sum = *sum + slow.micros;
+            *count += 1;
+            *sum += slow.micros;
             *longest = slow.micros.max(*longest);
             nodes.insert(node.address.clone());
         }

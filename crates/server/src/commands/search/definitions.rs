@@ -12,8 +12,8 @@ use slotward_topology::SharedStateKind;
 
 use super::documents::Deleted;
 use super::fan_out;
+use super::hits::SearchHits;
 use super::query::command_error;
-use super::search::SearchHits;
 use super::{check_database, check_may_change, check_may_read, find_index, index_not_found};
 use crate::cluster::control::{self, ClusterChange, update_shared_state};
 use crate::execution::call::{CommandResult, NodeCall};

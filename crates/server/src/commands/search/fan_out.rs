@@ -16,10 +16,10 @@ use slotward_topology::SlotRanges;
 use super::aggregate::PartialAggregate;
 use super::completeness::complete_index;
 use super::documents::Deleted;
+use super::hits::SearchHits;
 use super::hybrid::HybridHits;
 use super::index_stats::IndexStats;
 use super::inspect::Tags;
-use super::search::SearchHits;
 use super::spelling::SpellCheckResult;
 use crate::cluster::fan_out::{self, ShardQuery, ShardReply, query_all, served_subset};
 use crate::execution::call::{CommandResult, NodeCall};
@@ -203,7 +203,7 @@ impl<P: PartialResult> ShardQuery for IndexQuery<P> {
 mod tests {
     use slotward_search::{Candidate, Value};
 
-    use super::super::search::Hit;
+    use super::super::hits::Hit;
     use super::super::warnings::Warnings;
     use super::*;
 

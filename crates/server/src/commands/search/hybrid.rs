@@ -13,9 +13,9 @@ use slotward_topology::SlotRanges;
 
 use super::aggregate::Pipeline;
 use super::fan_out::{self, IndexRequest, PartialResult};
+use super::hits::{self, Hit};
 use super::lines::{self, ReplyRow, ReplyRows};
 use super::query::{Match, command_error};
-use super::search::{self, Hit};
 use super::settings::{check_timeout, defaults};
 use super::warnings::Warnings;
 use super::{find_index, profile, wire};
@@ -125,7 +125,7 @@ async fn hybrid_search_local(
     let mut results = HybridHits::default();
     let mut bytes_left = call.live.data.reply_limit().bytes;
     for (at, search) in [&request.text, &request.vector].into_iter().enumerate() {
-        let found = search::search_local(call, index, (&definition, search), slots, None).await?;
+        let found = hits::search_local(call, index, (&definition, search), slots, None).await?;
         results.warnings[at] = found.warnings;
         for hit in found.hits {
             // The document may have been deleted meanwhile.

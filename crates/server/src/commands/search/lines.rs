@@ -9,8 +9,8 @@ use slotward_search::{
     AggregateRequest, Dialect, Locator, Matches, Presence, RequestOptions, Row, Value,
 };
 
+use super::hits::format_name;
 use super::query::Match;
-use super::search::format_name;
 use super::warnings::Warnings;
 use crate::execution::call::{CommandResult, NodeCall};
 use crate::search::SearchIndex;

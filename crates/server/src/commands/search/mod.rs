@@ -8,6 +8,7 @@ mod definitions;
 mod dictionaries;
 mod documents;
 pub(crate) mod fan_out;
+mod hits;
 mod hybrid;
 mod index_stats;
 mod info;
@@ -15,7 +16,6 @@ mod inspect;
 mod lines;
 mod profile;
 mod query;
-mod search;
 mod settings;
 mod spelling;
 mod summary;
@@ -287,7 +287,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
             &[INDEX, QUERY, OPTIONS],
             "Returns the documents that match a query.",
         ),
-        Handler::Async(|call| Box::pin(search::search(call))),
+        Handler::Async(|call| Box::pin(hits::search(call))),
     ),
     NodeCommand::new(
         query(

@@ -15,7 +15,7 @@ use slotward_topology::SlotRanges;
 use super::collect::collect;
 use super::query::{QueryTimings, RunningQuery, yield_to_clients};
 use super::warnings::Warnings;
-use super::{aggregate, find_index, search};
+use super::{aggregate, find_index, hits};
 use crate::execution::call::{CommandResult, NodeCall};
 use crate::search::SearchIndex;
 
@@ -209,7 +209,7 @@ pub(super) async fn profile(call: &mut NodeCall<'_>) -> CommandResult {
     }
     let args = call.argv.from(at + 1);
     if is_search {
-        search::run(call, index, args, true).await
+        hits::run(call, index, args, true).await
     } else {
         aggregate::run(call, index, args, true).await
     }

@@ -119,7 +119,7 @@ impl Follower {
                 count = unit.len();
             }
             rest = &rest[count..];
-            since_yield = since_yield + count;
+            since_yield += count;
             if since_yield >= UNITS_PER_YIELD {
                 since_yield = 0;
                 self.yield_now().await;

@@ -1,4 +1,4 @@
-//! `FT.SEARCH`
+//! `FT.SEARCH`: collects, merges and returns the hits of a query.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
