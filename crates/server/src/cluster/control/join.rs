@@ -9,7 +9,7 @@
 //! A node without a group joins the peer's; if neither has a group, the peer bootstraps it. A node
 //! that owned its topology first writes its slots, epoch and functions to the group's Raft log.
 //!
-//! **Invariant:** a node's authority changes only while [`Node::sentinel_group`] is held, and only
+//! **Invariant:** a node's authority changes only while `sentinel_group` is locked, and only
 //! after its local state is in the group's log.
 
 use std::net::{Ipv4Addr, SocketAddr};
