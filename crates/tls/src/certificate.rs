@@ -2,11 +2,15 @@
 //! certificates, which it rejects.
 
 use rustls::pki_types::{AlgorithmIdentifier, SignatureVerificationAlgorithm, UnixTime};
-use x509_parser::asn1_rs::{Any, BitString, FromDer, Oid, Sequence};
+use x509_parser::asn1_rs::{Any, BitString, FromDer, Oid, Sequence, Tag};
 use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::GeneralName;
+use x509_parser::oid_registry::OID_X509_COMMON_NAME;
 use x509_parser::time::ASN1Time;
-use x509_parser::x509::{self, X509Version};
+use x509_parser::x509::{self, X509Name, X509Version};
+
+/// The tag of a URI among the alternative names (RFC 5280, 4.2.1.6).
+const URI_TAG: Tag = Tag(6);
 
 /// A parsed certificate, which borrows from its bytes.
 #[derive(Debug, Clone)]
@@ -38,18 +42,21 @@ impl<'a> Certificate<'a> {
 
     /// The first common name of the subject.
     pub(crate) fn common_name(&self) -> Option<String> {
-        let name = self.0.subject().iter_common_name().next()?;
-        // `as_str` would reject a `T61String`, which old CAs use for plain ASCII.
-        std::str::from_utf8(name.as_slice()).ok().map(str::to_owned)
+        first_common_name(self.0.subject())
     }
 
     /// The URIs among the subject's alternative names, if it has that extension.
     pub(crate) fn uris(&self) -> Option<Vec<String>> {
-        let uris = self.alternative_names()?.iter().filter_map(|name| match name {
-            GeneralName::URI(uri) => Some((*uri).to_owned()),
-            _ => None,
-        });
-        Some(uris.collect())
+        let mut uris = Vec::new();
+        for name in self.alternative_names()? {
+            match name {
+                GeneralName::URI(uri) => uris.push((*uri).to_owned()),
+                // The order of the URIs selects the user, so an unreadable one cannot be skipped.
+                GeneralName::Invalid(URI_TAG, _) => return None,
+                _ => {}
+            }
+        }
+        Some(uris)
     }
 
     /// Whether a host name or an IP address is among the subject's alternative names.
@@ -118,6 +125,15 @@ pub(crate) fn common_name(certificate: &[u8]) -> Option<String> {
     Certificate::parse(certificate)?.common_name()
 }
 
+/// Only the first attribute of a component counts, so `O=ops+CN=alice` has no common name. The name
+/// selects a client's user, which must not differ between versions.
+fn first_common_name(subject: &X509Name<'_>) -> Option<String> {
+    let mut attributes = subject.iter_rdn().filter_map(|component| component.iter().next());
+    let name = attributes.find(|attribute| *attribute.attr_type() == OID_X509_COMMON_NAME)?;
+    // `as_str` would reject a `T61String`, which old CAs use for plain ASCII.
+    std::str::from_utf8(name.as_slice()).ok().map(str::to_owned)
+}
+
 /// Returns the leading DER sequence, or `None` if there is none.
 pub(crate) fn first_element(bytes: &[u8]) -> Option<&[u8]> {
     let (rest, _) = Sequence::from_der(bytes).ok()?;
@@ -173,6 +189,18 @@ mod tests {
                 !certificate.is_issued_by(&Certificate::parse(other.der()).unwrap(), algorithms)
             );
         }
+    }
+
+    #[test]
+    fn common_name_counts_only_at_the_start_of_a_component() {
+        let attribute = |kind: u8, value: u8| [0x30, 8, 6, 3, 0x55, 4, kind, 0x0c, 1, value];
+        let [organization, name] = [10, 3];
+        // O=o+CN=a, CN=b
+        let first =
+            [&[0x31, 20][..], &attribute(organization, b'o'), &attribute(name, b'a')].concat();
+        let der = [&[0x30, 34][..], &first, &[0x31, 10], &attribute(name, b'b')].concat();
+        let (_, subject) = X509Name::from_der(&der).unwrap();
+        assert_eq!(first_common_name(&subject).as_deref(), Some("b"));
     }
 
     #[test]
