@@ -11,7 +11,7 @@ import time
 import pytest
 import redis
 
-from support.harness import BINARY, ROOT, eventually, join, run_binary
+from support.harness import BINARY, HOST, ROOT, eventually, join, run_binary
 from support.resp import Connection
 
 KEYS = int(os.environ.get("KEYS", "2000"))
@@ -162,6 +162,21 @@ def test_transfers_follow_slot_moves_and_failovers(cluster):
     eventually(lambda: all("reader" in node.call("ACL", "USERS") for node in cluster.nodes if node.alive()), "the user")
     exported, report = tool(first, "export", "--user", "reader", "--pass", "secret")
     assert len(names(exported)) == 100 and "Skipped 5,900 keys" in report
+
+
+def test_a_reader_notices_a_slot_that_moves_key_by_key(start_node):
+    source, target = nodes = [start_node("--cluster-enabled", "yes") for _ in range(2)]
+    join(nodes)
+    eventually(lambda: source.call("MSET", "{b}stays", 1, "{b}moves", 1), "writes")
+    source.call("ACL", "SETUSER", "reader", "on", ">secret", "~*", "+@read")
+    eventually(lambda: "reader" in target.call("ACL", "USERS"), "the user")
+    export = ("export", "--user", "reader", "--pass", "secret")
+    assert len(names(tool(source, *export)[0])) == 2
+
+    target.call("CLUSTER", "SETSLOT", 3300, "IMPORTING", source.call("CLUSTER", "MYID"))
+    source.call("CLUSTER", "SETSLOT", 3300, "MIGRATING", target.call("CLUSTER", "MYID"))
+    source.call("MIGRATE", HOST, target.port, "{b}moves", 0, 30000)
+    assert "slot 3300 is being moved key by key" in tool(source, *export, status=1)[1]
 
 
 def test_idle_shard_does_not_time_out(start_node):

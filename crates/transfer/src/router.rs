@@ -158,7 +158,8 @@ impl Router {
             .ok_or_else(|| Error::Unavailable(format!("slot {slot} has no master")))
     }
 
-    async fn exchange(
+    /// Sends encoded commands to one node, and reads `count` replies.
+    pub(crate) async fn exchange(
         &mut self,
         address: &str,
         bytes: &[u8],

@@ -1,8 +1,8 @@
 //! Lists the keys to export. A scan returns every key that exists throughout, or fails.
 
-use slotward_resp::Value;
+use slotward_resp::{ErrorCode, Value, encode_command};
 use slotward_topology::cluster_nodes;
-use slotward_types::{Slot, glob_match};
+use slotward_types::{Slot, glob_match, tag_of};
 
 use crate::Error;
 use crate::discovery::Master;
@@ -118,10 +118,40 @@ async fn check_slots(router: &mut Router) -> Result<(), Error> {
     (0..Slot::COUNT).try_for_each(|slot| router.master_of(slot).map(drop))?;
     let replies = router.broadcast(&[b"CLUSTER", b"NODES"]).await?;
     let mut lines = replies.iter().filter_map(Value::as_str).flat_map(cluster_nodes::parse);
-    match lines.find_map(|line| line.migrating.first().copied()) {
+    let mut migrating = lines.find_map(|line| line.migrating.first().copied());
+    if migrating.is_none() && replies.iter().any(|reply| reply.error_code().is_some()) {
+        migrating = probe_migrating(router).await?;
+    }
+    match migrating {
         Some(slot) => Err(Error::Unavailable(format!(
             "slot {slot} is being moved key by key, so a scan may miss keys: finish the move first"
         ))),
         None => Ok(()),
     }
+}
+
+/// Finds a migrating slot for a user who may not read the topology: only in such a slot does a
+/// missing key get `ASK`.
+async fn probe_migrating(router: &mut Router) -> Result<Option<u16>, Error> {
+    let key_in = |slot| format!("{{{}}}:slotward-export-probe", tag_of(slot));
+    for Master { address, slots } in router.layout.masters.clone() {
+        let numbers = slots.iter().flat_map(|(first, last)| *first..=*last);
+        let slots: Vec<Slot> = numbers.filter_map(|slot| Slot::new(slot.into()).ok()).collect();
+        let Some(first) = slots.first() else { continue };
+        // A user who is limited to some keys would fill the ACL log with denials.
+        let trial = router.call(&address, &[b"TYPE", key_in(*first).as_bytes()]).await?;
+        if trial.error_code() == Some(ErrorCode::NoPerm) {
+            return Ok(None);
+        }
+        let mut commands = Vec::new();
+        for slot in &slots {
+            encode_command(&mut commands, [&b"TYPE"[..], key_in(*slot).as_bytes()]);
+        }
+        let replies = router.exchange(&address, &commands, slots.len()).await?;
+        let is_ask = |reply: &Value| reply.error_code() == Some(ErrorCode::Ask);
+        if let Some(index) = replies.iter().position(is_ask) {
+            return Ok(Some(slots[index].get()));
+        }
+    }
+    Ok(None)
 }
