@@ -356,11 +356,14 @@ pub(crate) fn remove_temp_files(settings: &Settings) -> std::io::Result<()> {
 /// Opens the AOF's manifest, creating the directory if needed.
 fn open_journal(node: &Node, settings: &Settings) -> anyhow::Result<Journal> {
     let path = Path::new(&settings.dir).join(&settings.appenddirname);
+    let is_new = !path.is_dir();
     std::fs::create_dir_all(&path).map_err(|error| {
         anyhow::anyhow!("Can't open or create append-only dir {}: {error}", settings.appenddirname)
     })?;
-    // The directory may be new. If a crash lost its name, it would lose the files in it too.
-    slotward_system::sync_folder(Path::new(&settings.dir))?;
+    if is_new {
+        // If a crash lost the directory's name, it would lose the files in it too.
+        slotward_system::sync_folder(Path::new(&settings.dir))?;
+    }
     let disk = Watched { inner: directory(settings), user: Arc::clone(&node.persistence.disk.aof) };
     Ok(Journal::open(Arc::new(disk), names(settings))?)
 }
