@@ -41,7 +41,7 @@ const SMALL_BYTES: usize = 16 << 10;
 /// Timeout for installing a snapshot, excluding transfer time.
 const INSTALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum time added to the timeouts for a peer that has been late.
-const PATIENCE_MAX: Duration = Duration::from_secs(10);
+const GRACE_PERIOD_MAX: Duration = Duration::from_secs(10);
 /// The delay before contacting an unreachable member again.
 const BACKOFF: slotward_types::Backoff =
     slotward_types::Backoff::new(Duration::from_millis(50), Duration::from_millis(500));
@@ -136,7 +136,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
     type Network = Peer;
 
     async fn new_client(&mut self, target: RaftId, node: &Member) -> Peer {
-        Peer { network: self.clone(), target, node: node.clone(), patience: Duration::ZERO }
+        Peer { network: self.clone(), target, node: node.clone(), grace_period: Duration::ZERO }
     }
 }
 
@@ -146,7 +146,7 @@ pub(crate) struct Peer {
     target: RaftId,
     node: Member,
     /// Added to the timeouts. It grows with each timeout, and shrinks with each prompt reply.
-    patience: Duration,
+    grace_period: Duration,
 }
 
 type RpcError = RPCError<TypeConfig>;
@@ -194,16 +194,16 @@ impl Peer {
         call: impl Future<Output = RpcResult>,
     ) -> Result<R, RpcError> {
         let usual = rpc_timeout(bytes, self.network.rtts.get(self.target));
-        // openraft creates a client per vote request, so patience does not help those.
+        // openraft creates a client per vote request, so those get no grace period.
         let factor = if action == RPCTypes::Vote { scaled_clock::backoff() } else { 1 };
-        let limit = usual * factor + extra + self.patience;
+        let limit = usual * factor + extra + self.grace_period;
         let started = Instant::now();
         let reply = tokio::time::timeout(limit, call).await;
-        self.patience = match reply {
-            Ok(_) => started.elapsed().max(self.patience * 3 / 4),
+        self.grace_period = match reply {
+            Ok(_) => started.elapsed().max(self.grace_period * 3 / 4),
             Err(_) => limit,
         }
-        .min(PATIENCE_MAX);
+        .min(GRACE_PERIOD_MAX);
         match reply {
             Ok(Ok(response)) => decode(&response.get_ref().payload).map_err(network_error),
             Ok(Err(status)) if is_connect_error(&status) => {
