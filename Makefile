@@ -113,6 +113,7 @@ soak: build test-tools
 	cargo xtask sim --seeds $(or $(SEEDS),10000)
 	cargo xtask sim --moves $(or $(SEEDS),10000)
 	cargo xtask sim --regions $(or $(SEEDS),20000)
+	cargo xtask sim --active $(or $(SEEDS),20000)
 	DISCOVERY_ROUNDS=20 $(PYTEST) -q --real-timing tests/sentinel/test_discovery.py
 	$(PYTEST) -q -s tests/long/move_kills.py
 	MAX_PAUSE_MS=900 $(PYTEST) -q -s --real-timing tests/migration/test_clusters.py
@@ -133,7 +134,7 @@ far: build test-tools
 
 test-regions: build test-tools
 	@scripts/install.sh far
-	$(PYTEST) -s tests/long/regions_netns.py $(if $(T),-k $(T))
+	$(PYTEST) -s tests/long/regions_netns.py tests/long/active_netns.py $(if $(T),-k $(T))
 
 monitoring: build test-tools
 	$(PYTEST) -s tests/long/prometheus_drill.py

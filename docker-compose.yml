@@ -25,6 +25,8 @@
 #
 # Two small regions (docs/operate/regions.md): docker compose --profile regions run --rm regions
 #
+# Two regions that both accept writes (docs/operate/active-active.md): docker compose --profile active run --rm active
+#
 # See docs/operate/drills.md for failure drills.
 
 x-service: &service
@@ -269,7 +271,7 @@ services:
 
   region-certificates:
     <<: *service
-    profiles: [regions]
+    profiles: [regions, active]
     restart: "no"
     command: [sh, /create.sh]
     volumes: ["region-certificates:/certificates", "./deploy/docker/region-certificates.sh:/create.sh:ro"]
@@ -293,6 +295,57 @@ services:
         if redis-cli -h west1 -p 7200 INFO regions | grep -q region_role:none; then
             slotward cluster follow --cluster west1:7200 --source east1:7443
         fi
+    healthcheck:
+      disable: true
+
+  # Each active region has a network of its own, so that leaving `wan` cuts only the link between them.
+  north1:
+    <<: *region-node
+    profiles: [active]
+    hostname: north1
+    command: [redis-server, --port, "7300", --announce-ip, north1-lan, --region-name, north, --region-announce, "north1:7443"]
+    networks: {north: {aliases: [north1-lan]}, wan: {}}
+    volumes: ["north1:/data", "region-certificates:/certificates:ro"]
+
+  north2:
+    <<: *region-node
+    profiles: [active]
+    hostname: north2
+    command: [redis-server, --port, "7301", --announce-ip, north2-lan, --region-name, north, --region-announce, "north2:7443"]
+    networks: {north: {aliases: [north2-lan]}, wan: {}}
+    volumes: ["north2:/data", "region-certificates:/certificates:ro"]
+
+  south1:
+    <<: *region-node
+    profiles: [active]
+    hostname: south1
+    command: [redis-server, --port, "7500", --announce-ip, south1-lan, --region-name, south, --region-announce, "south1:7443"]
+    networks: {south: {aliases: [south1-lan]}, wan: {}}
+    volumes: ["south1:/data", "region-certificates:/certificates:ro"]
+
+  south2:
+    <<: *region-node
+    profiles: [active]
+    hostname: south2
+    command: [redis-server, --port, "7501", --announce-ip, south2-lan, --region-name, south, --region-announce, "south2:7443"]
+    networks: {south: {aliases: [south2-lan]}, wan: {}}
+    volumes: ["south2:/data", "region-certificates:/certificates:ro"]
+
+  # Forms both clusters, joins south to north, and exits. Idempotent.
+  active:
+    <<: *service
+    profiles: [active]
+    restart: "no"
+    depends_on: [north1, north2, south1, south2]
+    networks: [north, south]
+    environment: *tool-login
+    command:
+      - sh
+      - -ec
+      - |
+        slotward cluster form --masters 2 north1-lan:7300 north2-lan:7301
+        slotward cluster form --masters 1 south1-lan:7500 south2-lan:7501
+        slotward cluster join --cluster south1-lan:7500 --peer north1:7443
     healthcheck:
       disable: true
 
@@ -339,6 +392,11 @@ services:
       - "./deploy/grafana/dashboards:/var/lib/grafana/dashboards:ro"
       - "grafana:/var/lib/grafana"
 
+networks:
+  north:
+  south:
+  wan: {name: slotward-wan}
+
 volumes:
   backup:
   prometheus:
@@ -362,4 +420,8 @@ volumes:
   east2:
   west1:
   west2:
+  north1:
+  north2:
+  south1:
+  south2:
   region-certificates:

@@ -147,7 +147,7 @@ groups:
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: "The follower region is more than 10 s behind, or disconnected."
+          summary: "A region is more than 10 s behind, or disconnected."
           description: "docs/operate/monitoring.md#slotwardregionbehind"
 
       - alert: SlotwardRegionStopped
@@ -155,8 +155,24 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $value }} slots have stopped following the primary region."
+          summary: "{{ $value }} slots have stopped applying the other region's writes."
           description: "docs/operate/monitoring.md#slotwardregionstopped"
+
+      - alert: SlotwardRegionMetadataHeld
+        expr: slotward_region_metadata_bytes > 0 and slotward_region_stable_age_seconds > 60
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} holds {{ $value | humanize1024 }}B of metadata for the other active region."
+          description: "docs/operate/monitoring.md#slotwardregionmetadataheld"
+
+      - alert: SlotwardRegionConflicts
+        expr: sum by (cluster) (rate(slotward_region_conflicts_total[5m])) > 100
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value | humanize }} values per second lose against writes in the other active region."
+          description: "docs/operate/monitoring.md#slotwardregionconflicts"
 
       - alert: SlotwardRegionLogShort
         expr: >-

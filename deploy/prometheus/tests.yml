@@ -284,6 +284,27 @@ tests:
         eval_time: 14m
         exp_samples: [{labels: '{alertname="SlotwardRegionStopped"}', value: 1}]
 
+  - name: an active region cannot drop its metadata
+    interval: 15s
+    input_series:
+      - {series: 'slotward_region_metadata_bytes{instance="node1"}', values: '5000x60'}
+      - {series: 'slotward_region_stable_age_seconds{instance="node1"}', values: '1x30 15+15x30'}
+    promql_expr_test:
+      - {expr: 'ALERTS{alertstate="firing"}', eval_time: 7m, exp_samples: []}
+      - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
+        eval_time: 14m
+        exp_samples: [{labels: '{alertname="SlotwardRegionMetadataHeld"}', value: 1}]
+
+  - name: active regions keep overwriting each other
+    interval: 15s
+    input_series:
+      - {series: 'slotward_region_conflicts_total{instance="node1"}', values: '0+3000x100'}
+    promql_expr_test:
+      - {expr: 'ALERTS{alertstate="firing"}', eval_time: 7m, exp_samples: []}
+      - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
+        eval_time: 24m
+        exp_samples: [{labels: '{alertname="SlotwardRegionConflicts"}', value: 1}]
+
   - name: a region log fills within minutes
     interval: 15s
     input_series:

@@ -104,8 +104,9 @@ def test_the_sentinel_profile():
             compose("--profile", "sentinel", "up", "-d", "--wait", *GROUP)
 
 
-def test_the_regions_profile():
-    (lines,) = [lines for section, _, lines in blocks("drills") if section == "Lose a region"]
+@pytest.mark.parametrize("drill", ["Lose a region", "Cut the link between active regions"])
+def test_the_profiles_with_regions(drill):
+    (lines,) = [lines for section, _, lines in blocks("drills") if section == drill]
     for command, comment in commands(lines):
         def run():
             done = subprocess.run(command, shell=True, text=True, capture_output=True, stdin=subprocess.DEVNULL)

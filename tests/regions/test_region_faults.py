@@ -89,11 +89,11 @@ def test_a_backup_of_a_follower_states_its_lag(folder):
     with two_regions(folder, (0, 0), options=AOF) as (east, west):
         wait_equal(east, west)
         assert "lags" not in back_up(east, "primary")
-        assert "lags its primary by up to" in back_up(west, "connected")
+        assert "lags the other one by up to" in back_up(west, "connected")
         with disconnected(east, west):
             restart(west)
             eventually(lambda: west.infos("lag_ms") == [-1], "the follower's role")
-            assert "lags its primary by an unknown time" in back_up(west, "disconnected")
+            assert "lags the other one by an unknown time" in back_up(west, "disconnected")
 
 
 def test_a_damaged_log_is_replaced_by_a_copy(folder):

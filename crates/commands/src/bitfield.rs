@@ -57,6 +57,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         since: "3.2.0",
         summary: "Reads, sets and increments integers of any width within a string.",
         complexity: "O(1) for each operation.",
+        is_mergeable: true,
         run: Run::Data(bitfield),
         script: "> BITFIELD k SET i8 0 100 GET u4 0\n1) 0\n2) 6\n> BITFIELD k INCRBY i8 0 100\n\
             1) -56\n> BITFIELD k OVERFLOW SAT INCRBY u4 #1 20 OVERFLOW FAIL INCRBY u4 #1 1\n\
@@ -292,6 +293,7 @@ fn bitfield(call: &mut Call<'_>) -> Result<(), CmdError> {
     })?;
     if changes > 0 {
         call.effects.add_changes(changes as u64);
+        call.effects.elements.edited(&key);
         call.notify(EventClass::STRING, "setbit", key.bytes);
     }
     call.reply.array(replies.len());

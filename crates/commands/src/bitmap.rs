@@ -29,6 +29,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         args: &[Arg::key("key"), Arg::integer("offset"), Arg::integer("value")],
         since: "2.2.0",
         summary: "Sets or clears one bit and returns its previous value.",
+        is_mergeable: true,
         run: Run::Data(setbit),
         script: "> SETBIT k 7 1\n0\n> SETBIT k 7 0\n1\n> SETBIT k 100 1\n0\n> STRLEN k\n13\n\
             > SETBIT k -1 1\n(error) ERR bit offset is not an integer or out of range\n\
@@ -109,6 +110,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         summary: "Combines the bits of several strings and stores the result.",
         complexity: "O(N)",
         history: &[("8.2.0", "DIFF, DIFF1, ANDOR and ONE.")],
+        is_mergeable: true,
         run: Run::Data(bitop),
         script: "> MSET a abc b abd\nOK\n> BITOP AND d a b\n3\n> GET d\nab`\n> BITOP XOR d a b\n3\n\
             > GET d\n\\x00\\x00\\x07\n> BITOP NOT d a\n3\n> GET d\n\\x9e\\x9d\\x9c\n\
@@ -153,6 +155,7 @@ fn setbit(call: &mut Call<'_>) -> Result<(), CmdError> {
     })?;
     call.effects.add_changes(1);
     call.reply.integer(i64::from(was_on));
+    call.effects.elements.edited(&key);
     call.notify(EventClass::STRING, "setbit", key.bytes);
     Ok(())
 }
@@ -433,11 +436,13 @@ fn bitop(call: &mut Call<'_>) -> Result<(), CmdError> {
     if result.is_empty() {
         if call.db.remove(&target) {
             call.effects.add_changes(1);
+            call.effects.elements.deleted(&target);
             call.notify(EventClass::GENERIC, "del", target.bytes);
         }
     } else {
         call.db.set_raw_string(&target, result, SetExpiry::Clear);
         call.effects.add_changes(1);
+        call.effects.elements.replaced(&target);
         call.notify(EventClass::STRING, "set", target.bytes);
     }
     call.reply.integer(len as i64);

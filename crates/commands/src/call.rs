@@ -90,6 +90,17 @@ impl<'a> Call<'a> {
         key
     }
 
+    /// The key's string before an increment, if an active region needs it.
+    #[inline]
+    pub(crate) fn tracked_string(&mut self, key: &Key<'_>) -> Option<Vec<u8>> {
+        if !self.effects.elements.are_tracked() {
+            return None;
+        }
+        // The lookup deletes an expired key.
+        self.db.kind(key)?;
+        self.db.stored_string(key).map(|string| string.to_vec())
+    }
+
     /// The time of the call.
     #[inline]
     pub fn now(&self) -> UnixMillis {

@@ -18,6 +18,9 @@ pub struct Command {
     pub arity: Arity,
     /// Flags that control when and where the command may run.
     pub flags: Flags,
+    /// Whether this write is allowed in an active region. Its handler must then report its
+    /// [changes](crate::Changes).
+    pub is_mergeable: bool,
     /// The command group.
     pub group: Group,
     /// ACL categories in addition to those implied by the flags and group, without `@`. A leading
@@ -58,6 +61,7 @@ impl Command {
         name: "",
         arity: Arity::Exactly(1),
         flags: Flags::NONE,
+        is_mergeable: false,
         group: Group::Generic,
         categories: &[],
         keys: &[],
@@ -258,6 +262,8 @@ flags! {
 impl Flags {
     /// The empty set.
     pub const NONE: Flags = Flags(0);
+    /// A write that active regions refuse. Derived from [`Command::is_mergeable`].
+    pub const UNMERGEABLE: Flags = Flags(1 << 20);
     /// Allocates memory for TTLs of fields or members, although Redis does not flag it `denyoom`.
     pub const SETS_MEMBER_TTLS: Flags = Flags(1 << 14);
     /// Allowed in any state of the data set: `LOADING` and `STALE`.

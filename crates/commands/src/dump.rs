@@ -33,6 +33,7 @@ const RESTORE: Command = Command {
     summary: "Creates a key from a `DUMP` payload.",
     complexity: "O(N) with the size of the value; O(log(N)) more for each member of a sorted set.",
     history: &[("3.0.0", "REPLACE."), ("5.0.0", "ABSTTL, IDLETIME and FREQ.")],
+    is_mergeable: true,
     run: Run::Data(restore),
     script: "> RESTORE k 0 \"\\x00\\xc0\\n\\n\\x00n\\x9fWE\\x0e\\xaec\\xbb\"\nOK\n> GET k\n10\n\
         > RESTORE k 0 x\n(error) BUSYKEY Target key name already exists.\n\
@@ -151,6 +152,11 @@ fn restore(call: &mut Call<'_>) -> Result<(), CmdError> {
         }
         _ => CmdError::text("ERR Bad data format"),
     })?;
+    if call.effects.elements.are_tracked() && !crate::is_mergeable(value.as_ref()) {
+        let value = value.as_ref();
+        let ttls = if value.as_expiring().is_some() { " with member TTLs" } else { "" };
+        return Err(crate::unmergeable_error(&format!("RESTORE of a {}{ttls}", value.type_name())));
+    }
     let base = if options.is_absolute_ttl { 0 } else { call.now().0 };
     let expires_at = (ttl > 0).then(|| UnixMillis(ttl.saturating_add(base)));
     let is_expired = expires_at.is_some_and(|at| at <= call.now());
@@ -159,6 +165,7 @@ fn restore(call: &mut Call<'_>) -> Result<(), CmdError> {
         if call.db.remove(&key) {
             call.effects.add_changes(1);
             call.effects.propagate([delete_command(call.settings.lazy_free.server_del), key.bytes]);
+            call.effects.elements.deleted(&key);
             call.notify(EventClass::GENERIC, "del", key.bytes);
         }
         call.reply.ok();
@@ -179,6 +186,7 @@ fn restore(call: &mut Call<'_>) -> Result<(), CmdError> {
         let args = argv.iter().enumerate().map(|(index, arg)| if index == 2 { at } else { arg });
         call.effects.propagate(args.chain([&b"ABSTTL"[..]]));
     }
+    call.effects.elements.replaced(&key);
     call.notify(EventClass::GENERIC, "restore", key.bytes);
     call.reply.ok();
     Ok(())

@@ -11,6 +11,8 @@ use crate::settings::delete_command;
 /// The effects of one call. A call that records none changed nothing.
 #[derive(Debug, Default)]
 pub struct Effects {
+    /// The changed elements, in an active region.
+    pub elements: crate::Changes,
     event_mask: EventClass,
     changes: u64,
     rewritten: Option<Vec<OwnedArgs>>,

@@ -65,6 +65,7 @@ const fn setter(
 ) -> Command {
     Command {
         name,
+        is_mergeable: true,
         arity: Arity::AtLeast(3),
         flags: Flags::WRITE.union(Flags::FAST),
         keys: CHANGED_KEY,
@@ -187,6 +188,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         args: &[Arg::key("key")],
         since: "2.2.0",
         summary: "Removes the key's TTL.",
+        is_mergeable: true,
         run: Run::Data(persist),
         script: "> SET k v EX 100\nOK\n> PERSIST k\n1\n> TTL k\n-1\n> PERSIST k\n0\n\
             > PERSIST absent\n0\n",
@@ -312,12 +314,14 @@ fn apply_expiry(call: &mut Call<'_>, key: &Key<'_>, at: UnixMillis) {
     if at <= call.now() && matches!(call.db.policy(), ExpiryPolicy::Delete) {
         call.db.remove(key);
         call.effects.propagate([delete_command(call.settings.lazy_free.expire), key.bytes]);
+        call.effects.elements.deleted(key);
         call.notify(EventClass::GENERIC, "del", key.bytes);
         return;
     }
     call.db.set_expires_at(key, Some(at));
     let mut digits = itoa::Buffer::new();
     call.effects.propagate([b"PEXPIREAT", key.bytes, digits.format(at.0).as_bytes()]);
+    call.effects.elements.expiry(key);
     call.notify(EventClass::GENERIC, "expire", key.bytes);
 }
 
@@ -356,6 +360,7 @@ fn persist(call: &mut Call<'_>) -> Result<(), CmdError> {
     if had_expiry {
         call.db.set_expires_at(&key, None);
         call.effects.add_changes(1);
+        call.effects.elements.expiry(&key);
         call.notify(EventClass::GENERIC, "persist", key.bytes);
     }
     call.reply.integer(i64::from(had_expiry));

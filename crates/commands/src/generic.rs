@@ -29,6 +29,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         summary: "Removes keys and returns the number removed.",
         complexity: PER_KEY,
         tips: SHARD_SUM,
+        is_mergeable: true,
         run: Run::Data(del),
         script: "> MSET a 1 b 2\nOK\n> DEL a b c\n2\n> EXISTS a\n0\n",
         ..Command::BLANK
@@ -43,6 +44,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         summary: "Removes keys; large values are freed in the background.",
         complexity: PER_KEY,
         tips: SHARD_SUM,
+        is_mergeable: true,
         run: Run::Data(del),
         script: "> MSET a 1 b 2\nOK\n> UNLINK a a b\n2\n",
         ..Command::BLANK
@@ -96,6 +98,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         args: &[Arg::key("key"), Arg::key("newkey").key_spec(1)],
         since: "1.0.0",
         summary: "Renames a key, replacing any key with the new name.",
+        is_mergeable: true,
         run: Run::Data(rename),
         script: "> SET a 1 EX 100\nOK\n> SET b 2\nOK\n> RENAME a b\nOK\n> GET b\n1\n> TTL b\n100\n\
             > RENAME a b\n(error) ERR no such key\n> RENAME b b\nOK\n",
@@ -109,6 +112,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         args: &[Arg::key("key"), Arg::key("newkey").key_spec(1)],
         since: "1.0.0",
         summary: "Renames a key unless the new name is in use.",
+        is_mergeable: true,
         run: Run::Data(renamenx),
         script: "> MSET a 1 b 2\nOK\n> RENAMENX a b\n0\n> RENAMENX a c\n1\n> GET c\n1\n",
         ..Command::BLANK
@@ -128,6 +132,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         since: "6.2.0",
         summary: "Copies a key's value and TTL to another key.",
         complexity: "O(N) with the size of the value.",
+        is_mergeable: true,
         run: Run::Data(copy),
         script: "> SET a 1\nOK\n> COPY a b\n1\n> GET b\n1\n> COPY a b\n0\n> SET a 2\nOK\n\
             > COPY a b REPLACE\n1\n> GET b\n2\n> COPY a a\n\
@@ -144,6 +149,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         args: &[Arg::key("key"), Arg::integer("db")],
         since: "1.0.0",
         summary: "Moves a key to another database, unless it exists there.",
+        is_mergeable: true,
         run: Run::Data(move_),
         script: "> SET a 1\nOK\n> MOVE a 1\n1\n> EXISTS a\n0\n> MOVE a 1\n0\n> MOVE a 0\n\
             (error) ERR source and destination objects are the same\n> MOVE a 99\n\
@@ -233,6 +239,7 @@ fn del(call: &mut Call<'_>) -> Result<(), CmdError> {
     for index in 1..call.argv.len() {
         let key = call.key(index);
         if call.db.remove(&key) {
+            call.effects.elements.deleted(&key);
             call.notify(EventClass::GENERIC, "del", key.bytes);
             removed += 1;
         }
@@ -308,7 +315,9 @@ fn rename_to(call: &mut Call<'_>, replace: bool) -> Result<bool, CmdError> {
         call.db.take(&from).expect("the source key was checked under this lock");
     put(call, &to, value, expires_at, has_override);
     call.effects.add_changes(1);
+    call.effects.elements.deleted(&from);
     call.notify(EventClass::GENERIC, "rename_from", from.bytes);
+    call.effects.elements.replaced(&to);
     call.notify(EventClass::GENERIC, "rename_to", to.bytes);
     Ok(true)
 }
@@ -389,6 +398,7 @@ fn copy_to(
     }
     put(call, to, value, expires_at, has_override);
     call.effects.add_changes(1);
+    call.effects.elements.replaced_in(target_db, to);
     call.notify(EventClass::GENERIC, "copy_to", to.bytes);
     true
 }
@@ -418,9 +428,11 @@ fn move_to(call: &mut Call<'_>, key: &Key<'_>, source_db: DbIndex, target_db: Db
     call.db.select(source_db);
     let has_override = call.db.has_encoding_override(key);
     let Some((value, expires_at)) = call.db.take(key) else { return false };
+    call.effects.elements.deleted(key);
     call.notify(EventClass::GENERIC, "move_from", key.bytes);
     call.db.select(target_db);
     put(call, key, value, expires_at, has_override);
+    call.effects.elements.replaced_in(target_db, key);
     call.notify(EventClass::GENERIC, "move_to", key.bytes);
     call.effects.add_changes(1);
     true

@@ -1,5 +1,6 @@
 //! Geo commands: sorted sets whose scores are geohashes.
 
+use slotward_crdt::Kind as ElementKind;
 use slotward_resp::Reply;
 
 use crate::arg::Arg;
@@ -106,6 +107,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         summary: "Sets the coordinates of members and returns the number added.",
         complexity: "O(log(N)) for each member, with N in the sorted set.",
         history: &[("6.2.0", "CH, NX and XX.")],
+        is_mergeable: true,
         run: Run::Data(geoadd),
         script: "> GEOADD g 13.361389 38.115556 Palermo 15.087269 37.502669 Catania\n2\n\
             > ZSCORE g Palermo\n3479099956230698\n> GEOADD g CH 13 38 Palermo\n1\n\
@@ -164,6 +166,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         complexity: SEARCH_COST,
         deprecated: deprecated_by("`GEOSEARCH` and `GEOSEARCHSTORE` with `BYRADIUS`"),
         history: &[("6.2.0", "ANY."), ("7.0.0", "Case-insensitive units.")],
+        is_mergeable: true,
         run: Run::Data(search::georadius),
         script: "> GEOADD g 13.361389 38.115556 Palermo 15.087269 37.502669 Catania\n2\n\
             > GEORADIUS g 15 37 200 km WITHDIST ASC\n1) 1) Catania\n   2) 56.4413\n\
@@ -191,6 +194,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             "`GEOSEARCH` and `GEOSEARCHSTORE` with `BYRADIUS` and `FROMMEMBER`",
         ),
         history: &[("6.2.0", "ANY."), ("7.0.0", "Case-insensitive units.")],
+        is_mergeable: true,
         run: Run::Data(search::georadiusbymember),
         script: "> GEOADD g 13.361389 38.115556 Palermo 15.087269 37.502669 Catania\n2\n\
             > GEORADIUSBYMEMBER g Palermo 100 km\n1) Palermo\n> GEORADIUSBYMEMBER g x 100 km\n\
@@ -275,6 +279,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         summary: "Stores the members in a circle, a box or a polygon.",
         complexity: SEARCH_COST,
         history: &[("7.0.0", "Case-insensitive units."), ("9.0.0", "BYPOLYGON (Valkey).")],
+        is_mergeable: true,
         run: Run::Data(search::geosearchstore),
         script: "> GEOADD {g} 13.361389 38.115556 Palermo 15.087269 37.502669 Catania\n2\n\
             > GEOSEARCHSTORE {g}near {g} FROMLONLAT 15 37 BYRADIUS 100 km\n1\n\
@@ -349,13 +354,15 @@ fn geoadd(call: &mut Call<'_>) -> Result<(), CmdError> {
     if let Some(set) = found {
         for (index, point) in points.iter().enumerate() {
             let new = point.score() as f64;
-            set.update(&argv[first + index * 3 + 2], limits, |old| {
+            let member = &argv[first + index * 3 + 2];
+            set.update(member, limits, |old| {
                 match old {
                     None if xx => return None,
                     None => added += 1,
                     Some(_) if nx => return None,
                     Some(old) => updated += u64::from(old != new),
                 }
+                call.effects.elements.assigned(&key, ElementKind::SortedSet, [member]);
                 Some(new)
             });
         }

@@ -2,6 +2,7 @@
 
 pub(crate) mod import;
 
+use slotward_crdt::Kind as ElementKind;
 use slotward_keyspace::{Expiring, HashView, Item, Key};
 use slotward_resp::Protocol;
 
@@ -45,6 +46,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         summary: "Sets fields of a hash and returns the number added.",
         complexity: PER_FIELD,
         history: &[("4.0.0", "Several fields.")],
+        is_mergeable: true,
         run: Run::Data(hset),
         script: "> HSET h a 1 b 2\n2\n> HSET h a 3 c 4\n1\n> HGET h a\n3\n> HSET h a\n\
             (error) ERR wrong number of arguments for 'hset' command\n> HSET h a 1 b\n\
@@ -57,6 +59,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         summary: "Sets fields of a hash.",
         complexity: PER_FIELD,
         deprecated: Some(Deprecated { since: "4.0.0", replaced_by: "`HSET` with several fields" }),
+        is_mergeable: true,
         run: Run::Data(hmset),
         script: "> HMSET h a 1 b 2\nOK\n> HMGET h a b c\n1) 1\n2) 2\n3) (nil)\n",
         ..hash_command("hmset", Arity::AtLeast(4), WRITE_OOM_FAST)
@@ -65,6 +68,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         keys: &[KeySpec::at(1, Access::ADD)],
         args: &[Arg::key("key"), Arg::string("field"), Arg::string("value")],
         summary: "Sets a field of a hash if it has no such field.",
+        is_mergeable: true,
         run: Run::Data(hsetnx),
         script: "> HSETNX h a 1\n1\n> HSETNX h a 2\n0\n> HGET h a\n1\n",
         ..hash_command("hsetnx", Arity::Exactly(4), WRITE_OOM_FAST)
@@ -148,6 +152,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         summary: "Removes fields and returns the number removed.",
         complexity: PER_FIELD,
         history: &[("2.4.0", "Several fields.")],
+        is_mergeable: true,
         run: Run::Data(hdel),
         script: "> HSET h a 1 b 2\n2\n> HDEL h a x\n1\n> HDEL h b\n1\n> EXISTS h\n0\n",
         ..hash_command("hdel", Arity::AtLeast(3), WRITE_FAST)
@@ -156,6 +161,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         keys: &[KeySpec::at(1, Access::READ_UPDATE)],
         args: &[Arg::key("key"), Arg::string("field"), Arg::integer("increment")],
         summary: "Increments a field by an integer.",
+        is_mergeable: true,
         run: Run::Data(hincrby),
         script: "> HINCRBY h n 5\n5\n> HINCRBY h n -7\n-2\n> HSET h s x\n1\n> HINCRBY h s 1\n\
             (error) ERR hash value is not an integer\n> HSET h n 9223372036854775807\n0\n\
@@ -167,6 +173,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         args: &[Arg::key("key"), Arg::string("field"), Arg::double("increment")],
         since: "2.6.0",
         summary: "Increments a field by a floating-point number.",
+        is_mergeable: true,
         run: Run::Data(hincrbyfloat),
         script: "> HINCRBYFLOAT h n 10.5\n10.5\n> HINCRBYFLOAT h n 0.1\n10.6\n> HSET h s x\n1\n\
             > HINCRBYFLOAT h s 1\n(error) ERR hash value is not a float\n",
@@ -240,6 +247,7 @@ fn set_fields(call: &mut Call<'_>, name: &'static str) -> Result<i64, CmdError> 
         added += i64::from(hash.insert(field, value, limits));
     }
     call.effects.add_changes((call.argv.len() as u64 - 2) / 2);
+    call.effects.elements.assigned(&key, ElementKind::Hash, call.argv.from(2).iter().step_by(2));
     call.notify_fields("hset", key.bytes, call.argv.from(2).iter().step_by(2));
     Ok(added)
 }
@@ -254,6 +262,7 @@ fn hsetnx(call: &mut Call<'_>) -> Result<(), CmdError> {
     }
     call.db.hash_or_new(&key)?.insert(field, value, &call.settings.limits);
     call.effects.add_changes(1);
+    call.effects.elements.assigned(&key, ElementKind::Hash, [field]);
     call.notify_fields("hset", key.bytes, [field]);
     call.reply.integer(1);
     Ok(())
@@ -359,6 +368,7 @@ fn hdel(call: &mut Call<'_>) -> Result<(), CmdError> {
     let mut reported = Vec::new();
     for field in call.argv.from(2).iter().filter(|field| hash.remove(field)) {
         removed += 1;
+        call.effects.elements.removed(&key, ElementKind::Hash, field);
         reported.extend(call.effects.reports_fields().then_some(field));
     }
     let emptied = hash.is_empty();
@@ -370,6 +380,7 @@ fn hdel(call: &mut Call<'_>) -> Result<(), CmdError> {
     }
     if emptied {
         call.db.remove_if_empty(&key);
+        call.effects.elements.emptied(&key);
         call.notify(EventClass::GENERIC, "del", key.bytes);
     }
     call.reply.integer(removed as i64);
@@ -387,7 +398,11 @@ fn hincrby(call: &mut Call<'_>) -> Result<(), CmdError> {
     let new = old.checked_add(increment).ok_or(CmdError::Overflow)?;
     let mut digits = itoa::Buffer::new();
     let text = digits.format(new).as_bytes();
-    call.db.hash_or_new(&key)?.set_value(field, text, &call.settings.limits);
+    let hash = call.db.hash_or_new(&key)?;
+    call.effects
+        .elements
+        .incremented(&key, ElementKind::Hash, field, || hash.get(field).map(|old| old.to_vec()));
+    hash.set_value(field, text, &call.settings.limits);
     call.effects.add_changes(1);
     call.notify_fields("hincrby", key.bytes, [call.arg(2)]);
     call.reply.integer(new);
@@ -407,6 +422,9 @@ fn hincrbyfloat(call: &mut Call<'_>) -> Result<(), CmdError> {
     };
     let new = old.checked_add(increment).ok_or(CmdError::NanOrInfinity)?.to_string();
     let hash = call.db.hash_or_new(&key)?;
+    call.effects
+        .elements
+        .incremented(&key, ElementKind::Hash, field, || hash.get(field).map(|old| old.to_vec()));
     hash.set_value(field, new.as_bytes(), &call.settings.limits);
     let has_ttl = hash.member_expiry(field).is_some();
     call.effects.add_changes(1);

@@ -1,5 +1,6 @@
 //! Hash field expiry.
 
+use slotward_crdt::Kind as ElementKind;
 use slotward_keyspace::{Expiring, HashView, Key};
 use slotward_types::UnixMillis;
 
@@ -200,6 +201,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         keys: &[KeySpec::at(1, Access::POP)],
         args: &[Arg::key("key"), FIELDS],
         summary: "Returns the values of fields and removes them.",
+        is_mergeable: true,
         run: Run::Data(hgetdel),
         script: "> HSET h a 1 b 2\n2\n> HGETDEL h FIELDS 2 a x\n1) 1\n2) (nil)\n\
             > HGETDEL h FIELDS 1 b\n1) 2\n> EXISTS h\n0\n",
@@ -288,7 +290,11 @@ fn hgetdel(call: &mut Call<'_>) -> Result<(), CmdError> {
         }
         if hash.remove(field) {
             changes.removed.push(field);
+            call.effects.elements.removed(&key, ElementKind::Hash, field);
         }
+    }
+    if hash.is_empty() {
+        call.effects.elements.emptied(&key);
     }
     changes.finish(call, &HASH, &key, UnixMillis(0));
     Ok(())

@@ -10,6 +10,7 @@
 //! flags.
 
 mod access_scope;
+mod active;
 mod arg;
 mod array;
 mod audit;
@@ -18,6 +19,7 @@ mod bitmap;
 mod bits;
 mod blocking;
 mod call;
+mod changes;
 mod command;
 mod digest;
 mod dump;
@@ -35,7 +37,7 @@ mod keys;
 mod lcs;
 mod list;
 mod member_ttl;
-mod number;
+
 mod random;
 #[cfg(test)]
 mod random_tests;
@@ -60,10 +62,12 @@ mod vector;
 mod zset;
 
 pub use access_scope::{AccessScope, Channels, Databases};
+pub use active::{KeyspaceStore, is_mergeable, push_edit, unmergeable_error};
 pub use arg::{Arg, ArgKind};
 pub use audit::{AuditLimit, format_audit_command, format_audit_error};
 pub use blocking::WaitFor;
 pub use call::{Call, IndirectAccess};
+pub use changes::{Changes, KeyChange};
 pub use command::{ACL_CATEGORIES, Arity, Command, Deprecated, Flags, Group, Run};
 pub use digest::{Digest, digest_content, digest_slot, digest_table, digest_value};
 pub use effects::{Effects, Event, EventClass, Expiration, take_expirations};
@@ -87,6 +91,7 @@ pub use slotward_timeseries::{
     Encoding as SeriesEncoding, IgnoreThresholds as SeriesIgnore, Policy as SeriesPolicy,
     Settings as SeriesSettings,
 };
+use slotward_types::number;
 
 /// All data commands, by group.
 pub fn all() -> impl Iterator<Item = &'static Command> {

@@ -280,7 +280,11 @@ impl Registry {
             .keys
             .iter()
             .any(|keys| keys.access.contains(Access::INCOMPLETE) || Span::of(keys).is_none());
-        if movable { row.command.flags.union(Flags::MOVABLEKEYS) } else { row.command.flags }
+        let mut flags = row.command.flags;
+        if row.command.is_write() && !row.command.is_mergeable {
+            flags = flags.union(Flags::UNMERGEABLE);
+        }
+        if movable { flags.union(Flags::MOVABLEKEYS) } else { flags }
     }
 
     /// Returns the access flags of a key specification for these arguments.

@@ -2,6 +2,7 @@
 
 pub(crate) mod card;
 
+use slotward_crdt::Kind as ElementKind;
 use slotward_keyspace::{Db, Expiring, Item, Key, Set, SetView, Value, ValueRef};
 use slotward_resp::Args;
 
@@ -46,6 +47,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         summary: "Adds members to a set and returns the number added.",
         complexity: PER_MEMBER,
         history: VARIADIC_HISTORY,
+        is_mergeable: true,
         run: Run::Data(sadd),
         script: "> SADD s a b a\n2\n> SADD s b\n0\n> SET k x\nOK\n> SADD k a\n\
             (error) WRONGTYPE Operation against a key holding the wrong kind of value\n",
@@ -57,6 +59,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         summary: "Removes members from a set and returns the number removed.",
         complexity: PER_MEMBER,
         history: VARIADIC_HISTORY,
+        is_mergeable: true,
         run: Run::Data(srem),
         script: "> SADD s a b\n2\n> SREM s a x\n1\n> SREM s b\n1\n> EXISTS s\n0\n",
         ..set_command("srem", Arity::AtLeast(3), WRITE_FAST)
@@ -65,6 +68,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         keys: &[KeySpec::at(1, Access::POP), KeySpec::at(2, Access::ADD)],
         args: &[Arg::key("source"), Arg::key("destination").key_spec(1), Arg::string("member")],
         summary: "Moves a member from a set to another.",
+        is_mergeable: true,
         run: Run::Data(smove),
         script: "> SADD {s}1 a b\n2\n> SMOVE {s}1 {s}2 a\n1\n> SMOVE {s}1 {s}2 x\n0\n\
             > SMOVE {s}1 {s}1 b\n1\n> SMEMBERS {s}2\n1) a\n",
@@ -113,6 +117,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         complexity: "O(N) with the number of members returned.",
         history: &[("3.2.0", "A count.")],
         tips: &["nondeterministic_output"],
+        is_mergeable: true,
         run: Run::Data(spop),
         script: "> SADD s a\n1\n> SPOP s 0\n(empty array)\n> SPOP s\na\n> SPOP s\n(nil)\n> SPOP s 1\n\
             (empty array)\n> SADD s a\n1\n> SPOP s 5\n1) a\n> EXISTS s\n0\n> SPOP s -1\n\
@@ -147,6 +152,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         args: STORE,
         summary: "Computes the intersection of sets and stores it.",
         complexity: "O(N*M) with N members in the smallest of M sets.",
+        is_mergeable: true,
         run: Run::Data(sinterstore),
         script: "> SADD {s}1 1 2\n2\n> SADD {s}2 2 3\n2\n> SINTERSTORE {s}3 {s}1 {s}2\n1\n\
             > SMEMBERS {s}3\n1) 2\n> SINTERSTORE {s}3 {s}1 {s}absent\n0\n> EXISTS {s}3\n0\n",
@@ -167,6 +173,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         args: STORE,
         summary: "Computes the union of sets and stores it.",
         complexity: ALL_SETS_COMPLEXITY,
+        is_mergeable: true,
         run: Run::Data(sunionstore),
         script: "> SADD {s}1 1 2\n2\n> SUNIONSTORE {s}2 {s}1 {s}absent\n2\n> SUNIONSTORE {s}2 {s}x\n0\n\
             > EXISTS {s}2\n0\n",
@@ -187,6 +194,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         args: STORE,
         summary: "Computes the difference between the first set and the others, and stores it.",
         complexity: ALL_SETS_COMPLEXITY,
+        is_mergeable: true,
         run: Run::Data(sdiffstore),
         script: "> SADD {s}1 1 2\n2\n> SADD {s}2 2\n1\n> SDIFFSTORE {s}1 {s}1 {s}2\n1\n> SMEMBERS {s}1\n\
             1) 1\n",
@@ -216,6 +224,7 @@ fn sadd(call: &mut Call<'_>) -> Result<(), CmdError> {
     let set = call.db.set_or_new(&key)?;
     let limits = &call.settings.limits;
     let added = set.insert_all(call.argv.from(2).iter(), limits);
+    call.effects.elements.assigned(&key, ElementKind::Set, call.argv.from(2).iter());
     if added == 0 {
         call.db.mark_unchanged();
     } else {
@@ -232,7 +241,13 @@ fn srem(call: &mut Call<'_>) -> Result<(), CmdError> {
         call.reply.integer(0);
         return Ok(());
     };
-    let removed = call.argv.from(2).iter().filter(|member| set.remove(member)).count();
+    let removed = call
+        .argv
+        .from(2)
+        .iter()
+        .filter(|member| set.remove(member))
+        .inspect(|member| call.effects.elements.removed(&key, ElementKind::Set, member))
+        .count();
     let emptied = set.is_empty();
     if removed == 0 {
         call.db.mark_unchanged();
@@ -249,6 +264,7 @@ fn srem(call: &mut Call<'_>) -> Result<(), CmdError> {
 fn delete_if_emptied(call: &mut Call<'_>, key: &Key<'_>, emptied: bool) {
     if emptied {
         call.db.remove_if_empty(key);
+        call.effects.elements.emptied(key);
         call.notify(EventClass::GENERIC, "del", key.bytes);
     }
 }
@@ -273,6 +289,8 @@ fn smove(call: &mut Call<'_>) -> Result<(), CmdError> {
     }
     let set = call.db.set_mut(&source)?.ok_or(CmdError::NoSuchKey)?;
     set.remove(member);
+    call.effects.elements.removed(&source, ElementKind::Set, member);
+    call.effects.elements.assigned(&target, ElementKind::Set, [member]);
     let emptied = set.is_empty();
     call.notify(EventClass::SET, "srem", source.bytes);
     delete_if_emptied(call, &source, emptied);
@@ -349,7 +367,10 @@ fn spop(call: &mut Call<'_>) -> Result<(), CmdError> {
         for _ in 0..count {
             set.pop_with(call.random.next_u64(), |member| popped.push(member.to_vec()));
         }
-        popped.iter().for_each(|member| call.reply.bulk(member));
+        for member in &popped {
+            call.reply.bulk(member);
+            call.effects.elements.removed(&key, ElementKind::Set, member);
+        }
         let command = [b"SREM".as_slice(), key.bytes];
         call.effects.propagate(command.into_iter().chain(popped.iter().map(Vec::as_slice)));
     } else {
@@ -359,6 +380,7 @@ fn spop(call: &mut Call<'_>) -> Result<(), CmdError> {
     call.effects.add_changes(count as u64);
     call.notify(EventClass::SET, "spop", key.bytes);
     if pops_all {
+        call.effects.elements.deleted(&key);
         call.notify(EventClass::GENERIC, "del", key.bytes);
     }
     Ok(())
@@ -372,6 +394,7 @@ fn spop_one(call: &mut Call<'_>, key: &Key<'_>) -> Result<(), CmdError> {
     };
     set.pop_with(random, |member| {
         call.reply.bulk(member);
+        call.effects.elements.removed(key, ElementKind::Set, member);
         call.effects.propagate([b"SREM", key.bytes, member]);
     });
     let emptied = set.is_empty();
@@ -517,9 +540,11 @@ fn store(call: &mut Call<'_>, op: SetOp, event: &'static str) -> Result<(), CmdE
     if len > 0 {
         call.db.insert(&target, Value::Set(result), None);
         call.effects.add_changes(1);
+        call.effects.elements.replaced(&target);
         call.notify(EventClass::SET, event, target.bytes);
     } else if call.db.remove(&target) {
         call.effects.add_changes(1);
+        call.effects.elements.deleted(&target);
         call.notify(EventClass::GENERIC, "del", target.bytes);
     }
     call.reply.integer(len as i64);

@@ -48,6 +48,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         since: "1.0.0",
         summary: "Returns or stores the elements of a list, set or sorted set in order.",
         complexity: "O(N+M*log(M)) with N elements, M of which are returned.",
+        is_mergeable: true,
         run: Run::Data(sort),
         script: "> RPUSH l 3 1 2\n3\n> SORT l\n1) 1\n2) 2\n3) 3\n> SORT l DESC LIMIT 0 2\n1) 3\n2) 2\n\
             > SORT l STORE m\n3\n> LRANGE m 0 -1\n1) 1\n2) 2\n3) 3\n> SORT none STORE m\n0\n\
@@ -150,6 +151,9 @@ impl<'a> Options<'a> {
                     index += 1;
                 }
                 b"STORE" if remaining >= 1 && may_store => {
+                    if call.effects.elements.are_tracked() {
+                        return Err(crate::unmergeable_error("SORT with STORE"));
+                    }
                     options.store = Some(index + 1);
                     index += 1;
                 }

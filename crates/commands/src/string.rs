@@ -7,6 +7,7 @@ mod options;
 
 use std::ops::RangeInclusive;
 
+use slotward_crdt::Kind as ElementKind;
 use slotward_keyspace::{Key, SHARED_BYTES_MIN, SetExpiry, Str};
 use slotward_resp::{Args, Reply};
 use slotward_types::UnixMillis;
@@ -96,6 +97,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             ("7.0.0", "GET together with NX."),
             ("8.4.0", "IFEQ, IFNE, IFDEQ and IFDNE."),
         ],
+        is_mergeable: true,
         run: Run::Data(set),
         script: "> SET k 1\nOK\n> SET k 2 NX\n(nil)\n> SET k 2 XX GET\n1\n> SET k 3 EX 100\nOK\n\
             > TTL k\n100\n> SET k 4 KEEPTTL\nOK\n> TTL k\n100\n> SET k 5\nOK\n> TTL k\n-1\n\
@@ -112,6 +114,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         since: "1.0.0",
         summary: "Sets the key to a string and returns the old value.",
         deprecated: Some(Deprecated { since: "6.2.0", replaced_by: "`SET` with `GET`" }),
+        is_mergeable: true,
         run: Run::Data(getset),
         script: "> GETSET k a\n(nil)\n> GETSET k b\na\n",
         ..string_command("getset", Arity::Exactly(3), WRITE_OOM_FAST)
@@ -121,6 +124,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         args: &[Arg::key("key")],
         since: "6.2.0",
         summary: "Returns the string at the key and removes the key.",
+        is_mergeable: true,
         run: Run::Data(getdel),
         script: "> SET k a\nOK\n> GETDEL k\na\n> GETDEL k\n(nil)\n",
         ..string_command("getdel", Arity::Exactly(2), Flags::WRITE.union(Flags::FAST))
@@ -143,6 +147,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         ],
         since: "6.2.0",
         summary: "Returns the string at the key and optionally changes its TTL.",
+        is_mergeable: true,
         run: Run::Data(getex),
         script: "> SET k a\nOK\n> GETEX k EX 50\na\n> TTL k\n50\n> GETEX k PERSIST\na\n\
             > TTL k\n-1\n> GETEX k PXAT 1\na\n> GET k\n(nil)\n> GETEX k KEEPTTL\n\
@@ -155,6 +160,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         since: "1.0.0",
         summary: "Sets the key to a string unless it exists.",
         deprecated: Some(Deprecated { since: "2.6.12", replaced_by: "`SET` with `NX`" }),
+        is_mergeable: true,
         run: Run::Data(setnx),
         script: "> SETNX k a\n1\n> SETNX k b\n0\n> GET k\na\n",
         ..string_command("setnx", Arity::Exactly(3), WRITE_OOM_FAST)
@@ -165,6 +171,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         since: "2.0.0",
         summary: "Sets the key to a string with a TTL in seconds.",
         deprecated: Some(Deprecated { since: "2.6.12", replaced_by: "`SET` with `EX`" }),
+        is_mergeable: true,
         run: Run::Data(setex),
         script: "> SETEX k 10 a\nOK\n> TTL k\n10\n> SETEX k 0 a\n\
             (error) ERR invalid expire time in 'setex' command\n",
@@ -176,6 +183,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         since: "2.6.0",
         summary: "Sets the key to a string with a TTL in milliseconds.",
         deprecated: Some(Deprecated { since: "2.6.12", replaced_by: "`SET` with `PX`" }),
+        is_mergeable: true,
         run: Run::Data(psetex),
         script: "> PSETEX k 10000 a\nOK\n> PTTL k\n10000\n> PSETEX k -1 a\n\
             (error) ERR invalid expire time in 'psetex' command\n",
@@ -188,6 +196,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         summary: "Sets several keys to strings atomically.",
         complexity: "O(N) with the number of keys.",
         tips: &["request_policy:multi_shard", "response_policy:all_succeeded"],
+        is_mergeable: true,
         run: Run::Data(mset),
         script: "> MSET a 1 b 2\nOK\n> MGET a b\n1) 1\n2) 2\n> MSET a 1 b\n\
             (error) ERR wrong number of arguments for 'mset' command\n",
@@ -199,6 +208,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         since: "1.0.1",
         summary: "Sets several keys to strings if none of them exists.",
         complexity: "O(N) with the number of keys.",
+        is_mergeable: true,
         run: Run::Data(msetnx),
         script: "> MSETNX a 1 b 2\n1\n> MSETNX b 3 c 4\n0\n> MGET a b c\n1) 1\n2) 2\n3) (nil)\n",
         ..string_command("msetnx", Arity::AtLeast(3), WRITE_OOM)
@@ -221,6 +231,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         since: "2.0.0",
         summary: "Appends to the string at the key and returns its new length.",
         complexity: "O(1) amortised.",
+        is_mergeable: true,
         run: Run::Data(append),
         script: "> APPEND k hello\n5\n> APPEND k _there\n11\n> GET k\nhello_there\n",
         ..string_command("append", Arity::Exactly(3), WRITE_OOM_FAST)
@@ -240,6 +251,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         args: &[Arg::key("key")],
         since: "1.0.0",
         summary: "Increments the integer at the key by 1.",
+        is_mergeable: true,
         run: Run::Data(incr),
         script: "> INCR n\n1\n> INCR n\n2\n> SET n x\nOK\n> INCR n\n\
             (error) ERR value is not an integer or out of range\n\
@@ -252,6 +264,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         args: &[Arg::key("key")],
         since: "1.0.0",
         summary: "Decrements the integer at the key by 1.",
+        is_mergeable: true,
         run: Run::Data(decr),
         script: "> DECR n\n-1\n> SET n 10 EX 100\nOK\n> DECR n\n9\n> TTL n\n100\n",
         ..string_command("decr", Arity::Exactly(2), WRITE_OOM_FAST)
@@ -261,6 +274,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         args: &[Arg::key("key"), Arg::integer("increment")],
         since: "1.0.0",
         summary: "Increments the integer at the key by the given amount.",
+        is_mergeable: true,
         run: Run::Data(incrby),
         script: "> INCRBY n 5\n5\n> INCRBY n -7\n-2\n> INCRBY n x\n\
             (error) ERR value is not an integer or out of range\n",
@@ -271,6 +285,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         args: &[Arg::key("key"), Arg::integer("decrement")],
         since: "1.0.0",
         summary: "Decrements the integer at the key by the given amount.",
+        is_mergeable: true,
         run: Run::Data(decrby),
         script: "> DECRBY n 5\n-5\n> DECRBY n -9223372036854775808\n\
             (error) ERR decrement would overflow\n",
@@ -281,6 +296,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         args: &[Arg::key("key"), Arg::double("increment")],
         since: "2.6.0",
         summary: "Increments the number at the key by a floating-point amount.",
+        is_mergeable: true,
         run: Run::Data(incrbyfloat),
         script: "> SET n 10.50\nOK\n> INCRBYFLOAT n 0.1\n10.6\n> INCRBYFLOAT n -10.6\n0\n\
             > INCRBYFLOAT n 5.0e3\n5000\n> INCRBYFLOAT n x\n\
@@ -294,6 +310,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         since: "2.2.0",
         summary: "Overwrites a part of the string at the key, padding it with zero bytes if needed.",
         complexity: "O(N) with the length of the value.",
+        is_mergeable: true,
         run: Run::Data(setrange),
         script: "> SET k hello_world\nOK\n> SETRANGE k 6 redis\n11\n> GET k\nhello_redis\n\
             > SETRANGE new 2 x\n3\n> GET new\n\\x00\\x00x\n> SETRANGE none 5 \"\"\n0\n\
@@ -399,6 +416,7 @@ fn set(call: &mut Call<'_>) -> Result<(), CmdError> {
     }
     call.db.set_string(&key, call.arg(2), SetExpiry::Clear);
     call.effects.add_changes(1);
+    call.effects.elements.replaced(&key);
     call.notify(EventClass::STRING, "set", key.bytes);
     call.reply.ok();
     Ok(())
@@ -429,6 +447,7 @@ fn set_with_options(call: &mut Call<'_>, key: &Key<'_>) -> Result<(), CmdError> 
     let value = call.arg(2);
     call.db.set_string(key, value, options.set_expiry(expires_at));
     call.effects.add_changes(1);
+    call.effects.elements.replaced(key);
     call.notify(EventClass::STRING, "set", key.bytes);
     if expires_at.is_some() {
         call.notify(EventClass::GENERIC, "expire", key.bytes);
@@ -475,6 +494,7 @@ fn getset(call: &mut Call<'_>) -> Result<(), CmdError> {
     call.db.set_string(&key, value, SetExpiry::Clear);
     call.effects.add_changes(1);
     call.effects.propagate([b"SET", key.bytes, value]);
+    call.effects.elements.replaced(&key);
     call.notify(EventClass::STRING, "set", key.bytes);
     Ok(())
 }
@@ -485,6 +505,7 @@ fn getdel(call: &mut Call<'_>) -> Result<(), CmdError> {
         call.db.remove(&key);
         call.effects.add_changes(1);
         call.effects.propagate([delete_command(call.settings.lazy_free.user_del), key.bytes]);
+        call.effects.elements.deleted(&key);
         call.notify(EventClass::GENERIC, "del", key.bytes);
     } else {
         // Only read commands emit this event automatically.
@@ -507,18 +528,21 @@ fn getex(call: &mut Call<'_>) -> Result<(), CmdError> {
         if expiry.is_absolute && at <= call.now() {
             call.db.remove(&key);
             call.effects.propagate([delete_command(call.settings.lazy_free.expire), key.bytes]);
+            call.effects.elements.deleted(&key);
             call.notify(EventClass::GENERIC, "del", key.bytes);
         } else {
             call.db.set_expires_at(&key, Some(at));
             let mut digits = itoa::Buffer::new();
             let at = digits.format(at.0).as_bytes();
             call.effects.propagate([b"PEXPIREAT", key.bytes, at]);
+            call.effects.elements.expiry(&key);
             call.notify(EventClass::GENERIC, "expire", key.bytes);
         }
     } else if options.persist && matches!(call.db.expires_at(&key), Some(Some(_))) {
         call.db.set_expires_at(&key, None);
         call.effects.add_changes(1);
         call.effects.propagate([b"PERSIST", key.bytes]);
+        call.effects.elements.expiry(&key);
         call.notify(EventClass::GENERIC, "persist", key.bytes);
     }
     Ok(())
@@ -530,6 +554,7 @@ fn setnx(call: &mut Call<'_>) -> Result<(), CmdError> {
     if absent {
         call.db.set_string(&key, call.arg(2), SetExpiry::Clear);
         call.effects.add_changes(1);
+        call.effects.elements.replaced(&key);
         call.notify(EventClass::STRING, "set", key.bytes);
     }
     call.reply.integer(i64::from(absent));
@@ -553,6 +578,7 @@ fn set_with_ttl(call: &mut Call<'_>, unit: Unit, name: &'static str) -> Result<(
     let mut digits = itoa::Buffer::new();
     let at = digits.format(at.0).as_bytes();
     call.effects.propagate([b"SET", key.bytes, value, b"PXAT", at]);
+    call.effects.elements.replaced(&key);
     call.notify(EventClass::STRING, "set", key.bytes);
     call.notify(EventClass::GENERIC, "expire", key.bytes);
     call.reply.ok();
@@ -588,6 +614,7 @@ fn set_pairs(call: &mut Call<'_>) {
     for index in (1..call.argv.len()).step_by(2) {
         let key = call.key(index);
         call.db.set_string(&key, call.arg(index + 1), SetExpiry::Clear);
+        call.effects.elements.replaced(&key);
         call.notify(EventClass::STRING, "set", key.bytes);
     }
     call.effects.add_changes((call.argv.len() as u64 - 1) / 2);
@@ -621,6 +648,7 @@ fn append(call: &mut Call<'_>) -> Result<(), CmdError> {
         None => call.db.set_string(&key, suffix, SetExpiry::Clear),
     }
     call.effects.add_changes(1);
+    call.effects.elements.edited(&key);
     call.notify(EventClass::STRING, "append", key.bytes);
     call.reply.integer((old_len + suffix.len()) as i64);
     Ok(())
@@ -688,10 +716,12 @@ fn decrby(call: &mut Call<'_>) -> Result<(), CmdError> {
 
 fn add_integer(call: &mut Call<'_>, increment: i64) -> Result<(), CmdError> {
     let key = call.key(1);
+    let tracked = call.tracked_string(&key);
     let new = call.db.update_integer(&key, |old| {
         let old = old.as_int().ok_or(CmdError::NotAnInteger)?;
         old.checked_add(increment).ok_or(CmdError::Overflow)
     })?;
+    call.effects.elements.incremented(&key, ElementKind::String, b"", || tracked);
     call.effects.add_changes(1);
     call.notify(EventClass::STRING, "incrby", key.bytes);
     call.reply.integer(new);
@@ -707,6 +737,8 @@ fn incrbyfloat(call: &mut Call<'_>) -> Result<(), CmdError> {
     let old = old.ok_or(CmdError::NotAFloat)?;
     let increment = Decimal::parse(call.arg(2)).ok_or(CmdError::NotAFloat)?;
     let new = old.checked_add(increment).ok_or(CmdError::NanOrInfinity)?.to_string();
+    let tracked = call.tracked_string(&key);
+    call.effects.elements.incremented(&key, ElementKind::String, b"", || tracked);
     call.db.set_text(&key, new.as_bytes(), SetExpiry::Keep);
     call.effects.add_changes(1);
     // Floating-point results may differ between nodes, so propagate the result.
@@ -734,6 +766,7 @@ fn setrange(call: &mut Call<'_>) -> Result<(), CmdError> {
         bytes.len()
     })?;
     call.effects.add_changes(1);
+    call.effects.elements.edited(&key);
     call.notify(EventClass::STRING, "setrange", key.bytes);
     call.reply.integer(len as i64);
     Ok(())

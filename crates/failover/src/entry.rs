@@ -236,6 +236,11 @@ impl Entry {
         match self {
             Entry::Promote { basis: PromotionBasis::Forced, .. } => Features::FORCED_PROMOTION,
             Entry::SetCommon { kind: SharedStateKind::AuthKeys, .. } => Features::MEMBER_AUTH,
+            Entry::SetCommon { kind: SharedStateKind::Regions, payload, .. }
+                if slotward_regions::Regions::has_active(payload) =>
+            {
+                Features::ACTIVE_ACTIVE
+            }
             Entry::SetCommon { kind: SharedStateKind::Regions, .. } => Features::REGIONS,
             Entry::PatchCommon { .. } => Features::SHARED_STATE_DELTAS,
             Entry::SetOpenSlot { .. } => Features::OPEN_SLOTS,

@@ -175,7 +175,8 @@ impl Writer {
         writer
     }
 
-    fn aux(&mut self, name: &str, value: &[u8]) {
+    /// Writes an auxiliary field. Readers ignore unknown names.
+    pub fn aux(&mut self, name: &str, value: &[u8]) {
         let out = &mut self.section.out;
         out.byte(op::AUX);
         out.string(name.as_bytes());

@@ -10,6 +10,7 @@
 //! - `region`: which region may write, and why a planned or forced switch is safe.
 //! - `sender` and `receiver`: how each write crosses once and in order.
 
+pub mod active;
 mod block;
 pub mod frame;
 mod lineage;

@@ -46,10 +46,13 @@ use serde::{Deserialize, Serialize};
 use slotward_topology::{NodeKind, Topology};
 use slotward_types::{NodeId, UnixMillis};
 
+use crate::active::Membership;
 use crate::plant::{Plant, planted};
 use crate::positions::Checkpoint;
 
 const FORMAT_VERSION: u8 = 1;
+/// The version of a payload with active regions, which follow the pairs.
+const FORMAT_VERSION_ACTIVE: u8 = 2;
 
 /// A region's role.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -332,7 +335,12 @@ impl Region {
 
 /// The regions of a sentinel group, which may manage a cluster and several non-clustered groups.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Regions(pub BTreeMap<NodeKind, Region>);
+pub struct Regions {
+    /// Primaries and followers.
+    pub pairs: BTreeMap<NodeKind, Region>,
+    /// Regions that accept writes alongside another.
+    pub active: BTreeMap<NodeKind, Membership>,
+}
 
 impl Regions {
     /// The regions in a topology.
@@ -342,17 +350,42 @@ impl Regions {
 
     /// The region that a node belongs to.
     pub fn of_node(topology: &Topology, node: NodeId) -> Option<Region> {
-        Regions::of(topology).0.remove(&topology.nodes.get(&node)?.kind)
+        Regions::of(topology).pairs.remove(&topology.nodes.get(&node)?.kind)
+    }
+
+    /// The active region that a node belongs to.
+    pub fn membership_of(topology: &Topology, node: NodeId) -> Option<Membership> {
+        Regions::of(topology).active.remove(&topology.nodes.get(&node)?.kind)
+    }
+
+    /// Whether a cluster or group has a second region of either kind.
+    pub fn contains(&self, kind: &NodeKind) -> bool {
+        self.pairs.contains_key(kind) || self.active.contains_key(kind)
+    }
+
+    /// Whether only versions with active-active replication can read a payload.
+    pub fn has_active(payload: &[u8]) -> bool {
+        payload.first() == Some(&FORMAT_VERSION_ACTIVE)
     }
 
     /// Decodes the payload in the Raft log.
     pub fn decode(payload: &[u8]) -> Option<Regions> {
-        postcard::from_bytes(payload.strip_prefix(&[FORMAT_VERSION])?).ok().map(Regions)
+        let (pairs, active) = match payload {
+            [FORMAT_VERSION, rest @ ..] => (postcard::from_bytes(rest).ok()?, BTreeMap::new()),
+            [FORMAT_VERSION_ACTIVE, rest @ ..] => postcard::from_bytes(rest).ok()?,
+            _ => return None,
+        };
+        Some(Regions { pairs, active })
     }
 
     /// Encodes the payload for the Raft log.
     pub fn encode(&self) -> Vec<u8> {
-        postcard::to_stdvec(&(FORMAT_VERSION, &self.0)).expect("regions are serializable")
+        let payload = if self.active.is_empty() {
+            postcard::to_stdvec(&(FORMAT_VERSION, &self.pairs))
+        } else {
+            postcard::to_stdvec(&(FORMAT_VERSION_ACTIVE, &self.pairs, &self.active))
+        };
+        payload.expect("regions are serializable")
     }
 }
 

@@ -8,6 +8,7 @@
 //! replica keeps its master's bytes verbatim, so offsets are valid across the shard; the log never
 //! delays a write: a reader that falls too far behind is dropped and needs a full sync.
 
+mod attachment;
 mod batch;
 mod block;
 mod frames;
@@ -21,6 +22,7 @@ mod reader;
 mod sequence;
 mod stream;
 
+pub use attachment::{attachment_command, attachment_unit, attachments, encode_transaction};
 pub use batch::{Batch, Target};
 pub use block::LogSlice;
 pub use frames::FrameReader;

@@ -42,6 +42,20 @@ impl Sequence {
         self.entries.push(SequenceEntry { db, slot, len: command.len() });
     }
 
+    /// Adds a transaction whose commands are all for one database and slot.
+    pub fn push_transaction<'a>(
+        &mut self,
+        db: u16,
+        slot: Slot,
+        commands: impl Iterator<Item = Args<'a>>,
+    ) {
+        let start = self.bytes.len();
+        crate::encode_transaction(&mut self.bytes, |out| {
+            commands.for_each(|argv| encode_command(out, argv.iter()));
+        });
+        self.entries.push(SequenceEntry { db, slot, len: self.bytes.len() - start });
+    }
+
     /// The slot of each command.
     pub fn slots(&self) -> impl Iterator<Item = Slot> {
         self.entries.iter().map(|entry| entry.slot)

@@ -61,6 +61,7 @@ pub struct StreamParser {
     ack_requested: bool,
     /// The current unit is only a control command.
     is_control: bool,
+    has_attachments: bool,
     timestamp_s: Option<i64>,
     limits: StreamLimits,
 }
@@ -85,6 +86,7 @@ struct ParsedUnit {
     db: u16,
     ack_requested: bool,
     is_control: bool,
+    has_attachments: bool,
     timestamp_s: Option<i64>,
 }
 
@@ -105,6 +107,8 @@ pub struct Unit<'p> {
     pub ack_requested: bool,
     /// Whether the unit is a control command (`PING`, `REPLCONF`), which the AOF omits.
     pub is_control: bool,
+    /// Whether the unit may have [`attachments`](crate::attachments).
+    pub has_attachments: bool,
     /// The master's Unix time in seconds, from `PING <second>`. Writes acknowledged before that
     /// second precede this unit; writes sent later follow it.
     pub timestamp_s: Option<i64>,
@@ -200,6 +204,7 @@ impl StreamParser {
             db,
             ack_requested: false,
             is_control: false,
+            has_attachments: false,
             timestamp_s: None,
             limits,
         }
@@ -286,6 +291,7 @@ impl StreamParser {
                     db: self.db,
                     ack_requested: std::mem::take(&mut self.ack_requested),
                     is_control: std::mem::take(&mut self.is_control),
+                    has_attachments: std::mem::take(&mut self.has_attachments),
                     timestamp_s: self.timestamp_s.take(),
                 });
                 self.start = self.at;
@@ -335,6 +341,7 @@ impl StreamParser {
             |name: &str| args.get(0).is_some_and(|arg| arg.eq_ignore_ascii_case(name.as_bytes()));
         if args.is_empty() || is_command("ping") {
             self.is_control = !self.in_transaction;
+            self.has_attachments = self.in_transaction;
             let timestamp_s = args.get(1).filter(|_| self.is_control);
             self.timestamp_s =
                 timestamp_s.and_then(|text| std::str::from_utf8(text).ok()?.parse().ok());
@@ -378,6 +385,7 @@ impl StreamParser {
             db: parsed.db,
             ack_requested: parsed.ack_requested,
             is_control: parsed.is_control,
+            has_attachments: parsed.has_attachments,
             timestamp_s: parsed.timestamp_s,
         }
     }

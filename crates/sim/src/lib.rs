@@ -6,6 +6,7 @@
 //!
 //! **Invariant:** a run depends only on its seed, so a failure can be reproduced.
 
+pub mod active;
 #[cfg(test)]
 mod behaviour;
 mod check;

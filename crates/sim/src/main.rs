@@ -22,6 +22,7 @@ Usage: cargo xtask sim [--seed N | --seeds N [--from N]] [--plant NAME]
   --scale N     measure clusters of up to N shards: the table in docs/reference/performance.md
   --moves N     run N seeds of the slot move simulation
   --regions N   run N seeds of two regions, then find each of their planted bugs
+  --active N    run N seeds of active regions, then find each of their planted bugs
   --hunt        print the first of 1500 seeds that detects each planted bug
 ";
 
@@ -35,6 +36,7 @@ struct Options {
     with_bug: bool,
     moves: Option<u64>,
     regions: Option<u64>,
+    active: Option<u64>,
     scale: Option<usize>,
 }
 
@@ -59,6 +61,7 @@ fn main() -> ExitCode {
         Ok(Options { seed: Some(seed), plant: bug, story: None, .. }) => trace(seed, bug),
         Ok(Options { moves: Some(count), from, plant: bug, .. }) => moves(from, count, bug),
         Ok(Options { regions: Some(count), from, .. }) => regions(from..from + count),
+        Ok(Options { active: Some(count), from, .. }) => active(from..from + count),
         Ok(Options { scale: Some(shards_max), .. }) => scale(shards_max),
         Ok(options) if options.story.is_some() => story(&options),
         Ok(options) => run_many(&options),
@@ -89,6 +92,7 @@ fn options(arguments: &[String]) -> Result<Options, String> {
             "--broken" => options.with_bug = value == "yes",
             "--moves" => options.moves = Some(number()?),
             "--regions" => options.regions = Some(number()?),
+            "--active" => options.active = Some(number()?),
             "--scale" => options.scale = Some(number()? as usize),
             "--from" => options.from = number()?,
             "--plant" => {
@@ -140,6 +144,24 @@ fn regions(seeds: std::ops::Range<u64>) -> Result<String, String> {
     for &bug in slotward_regions::Plant::ALL {
         slotward_regions::plant(Some(bug));
         let found = seeds.clone().find_map(|seed| regions::run(seed, &mut report).err());
+        is_complete &= found.is_some();
+        text += &format!("\n{bug:?}: {}", found.as_deref().unwrap_or("NOT FOUND"));
+    }
+    if is_complete { Ok(text) } else { Err(text) }
+}
+
+/// Runs the simulation of active regions, without and with each planted bug.
+fn active(seeds: std::ops::Range<u64>) -> Result<String, String> {
+    use slotward_sim::active::{Report, run};
+
+    let mut report = Report::default();
+    seeds.clone().try_for_each(|seed| run(seed, &mut report))?;
+    let count = seeds.end - seeds.start;
+    let mut text = format!("{count} seeds of active regions: no violations; {report:?}");
+    let mut is_complete = true;
+    for &bug in slotward_crdt::Plant::ALL {
+        slotward_crdt::plant(Some(bug));
+        let found = seeds.clone().find_map(|seed| run(seed, &mut report).err());
         is_complete &= found.is_some();
         text += &format!("\n{bug:?}: {}", found.as_deref().unwrap_or("NOT FOUND"));
     }

@@ -25,15 +25,18 @@ impl Features {
     pub const MEMBER_AUTH: Features = Features(1 << 3);
     /// Replication between regions.
     pub const REGIONS: Features = Features(1 << 4);
+    /// Regions that all accept writes.
+    pub const ACTIVE_ACTIVE: Features = Features(1 << 5);
     /// All features supported by this version.
-    pub const ALL: Features = Features(0b1_1111);
+    pub const ALL: Features = Features(0b11_1111);
 
-    const NAMES: [(Features, &str); 5] = [
+    const NAMES: [(Features, &str); 6] = [
         (Features::FORCED_PROMOTION, "forced-promotion"),
         (Features::SHARED_STATE_DELTAS, "common-deltas"),
         (Features::OPEN_SLOTS, "open-slots"),
         (Features::MEMBER_AUTH, "member-auth"),
         (Features::REGIONS, "regions"),
+        (Features::ACTIVE_ACTIVE, "active-active"),
     ];
 
     /// Whether every feature of `other` is in this set.

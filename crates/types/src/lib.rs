@@ -13,6 +13,7 @@ pub mod host_port;
 mod id;
 mod levenshtein;
 mod module_io;
+pub mod number;
 mod prefetch;
 mod retained;
 mod simd;

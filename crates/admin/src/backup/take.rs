@@ -135,7 +135,7 @@ fn warn_of_region_lag(pool: &mut Pool<'_>, masters: &[&str]) {
         Some(u64::MAX) => "an unknown time".to_owned(),
         Some(lag) => format!("up to {lag} ms"),
     };
-    warn(&format!("this region lags its primary by {lag}: the backup may lack those writes"));
+    warn(&format!("this region lags the other one by {lag}: the backup may lack those writes"));
 }
 
 /// A backup in progress.

@@ -57,7 +57,7 @@ pub(crate) enum Command {
     History(history::History),
     /// Check all nodes and sentinels, and report problems with advice
     Doctor(Box<doctor::Doctor>),
-    /// Check that replicas and the follower region hold the same keys as the masters, without pausing writes
+    /// Check that replicas and the other region hold the same keys as the masters, without pausing writes
     Verify(verify::Verify),
     /// Balance slots across masters by slot count, keys, memory or load
     Rebalance(Box<change::Rebalance>),
@@ -90,6 +90,10 @@ pub(crate) enum Command {
     Switch(regions::Switch),
     /// Make this region independent of the other one, and writable
     Unfollow,
+    /// Join another region, so that both accept writes
+    Join(regions::active::Join),
+    /// Make two active regions independent
+    Leave(regions::active::Leave),
 }
 
 impl Command {
@@ -193,6 +197,8 @@ pub(crate) fn run(access: &Access, command: &Command) -> ExitCode {
         Command::Follow(options) => regions::follow(access, options),
         Command::Regions(options) => regions::regions(access, options),
         Command::Switch(options) => regions::switch(access, options),
+        Command::Join(options) => regions::active::join(access, options),
+        Command::Leave(options) => regions::active::leave(access, options),
         Command::Unfollow => regions::unfollow(access),
         Command::Upgrade(options) => change::upgrade(access, options),
     };

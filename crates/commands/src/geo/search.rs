@@ -423,6 +423,7 @@ impl Search {
         if set.is_empty() {
             if call.db.remove(&target) {
                 call.effects.add_changes(1);
+                call.effects.elements.deleted(&target);
                 call.notify(EventClass::GENERIC, "del", target.bytes);
             }
         } else {
@@ -430,6 +431,7 @@ impl Search {
             call.effects.add_changes(found.len() as u64);
             let is_search = matches!(self.syntax.center, CenterSyntax::Options { .. });
             let event = if is_search { "geosearchstore" } else { "georadiusstore" };
+            call.effects.elements.replaced(&target);
             call.notify(EventClass::ZSET, event, target.bytes);
         }
         call.reply.integer(found.len() as i64);

@@ -27,6 +27,7 @@ const HSETC: Command = Command {
     since: "8.10.0",
     summary: "Creates or replaces a hash from field names followed by their values. Internal.",
     complexity: "O(N) with the number of fields.",
+    is_mergeable: true,
     run: Run::Data(hsetc),
     script: "> HSETC k name age ann 30\nOK\n> HGETALL k\n1) name\n2) ann\n3) age\n4) 30\n\
         > HSETC k name age ann\n(error) ERR wrong number of arguments for 'hsetc' command\n",
@@ -54,6 +55,7 @@ const HIMPORT: Command = Command {
             since: "8.10.0",
             summary: "Creates or replaces a hash from a prepared fieldset and values.",
             complexity: "O(N) with the number of fields.",
+            is_mergeable: true,
             run: Run::Data(set),
             script: "> HIMPORT PREPARE u name age\nOK\n> HIMPORT SET k u ann 30\nOK\n\
                 > HGETALL k\n1) name\n2) ann\n3) age\n4) 30\n> HIMPORT SET k u ann\n\
@@ -199,6 +201,7 @@ fn replace_hash(
         hash.insert(field, value, &settings.limits);
     }
     db.insert(key, Value::Hash(hash), None);
+    effects.elements.replaced(key);
     effects.add_changes(pairs.len() as u64);
     if existed {
         effects.propagate([b"DEL", key.bytes]);

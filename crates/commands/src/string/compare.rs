@@ -30,6 +30,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         since: "8.4.0",
         summary: "Removes the key, optionally only if its value or digest passes a comparison.",
         complexity: "O(1) for a value, O(N) with the length of the string for a digest.",
+        is_mergeable: true,
         run: Run::Data(delex),
         script: "> SET k v\nOK\n> DELEX k IFEQ w\n0\n> DELEX k IFNE w\n1\n> DELEX k IFNE w\n0\n\
             > SET k \"Hello world\"\nOK\n> DELEX k IFDEQ b6acb9d84a38ff75\n0\n\
@@ -45,6 +46,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         args: &[Arg::key("key"), Arg::string("value")],
         since: "9.0.0",
         summary: "Removes the key if its value equals the given string (from Valkey).",
+        is_mergeable: true,
         run: Run::Data(delifeq),
         script: "> SET k v\nOK\n> DELIFEQ k w\n0\n> DELIFEQ k v\n1\n> DELIFEQ k v\n0\n",
         ..string_command("delifeq", Arity::Exactly(3), WRITE_FAST)
@@ -165,6 +167,7 @@ fn delete_if(call: &mut Call<'_>, key: &Key<'_>, should_delete: bool) {
         call.effects.add_changes(1);
         // Propagate a plain `DEL`, since a replica may not support this command.
         call.effects.propagate([b"DEL", key.bytes]);
+        call.effects.elements.deleted(key);
         call.notify(EventClass::GENERIC, "del", key.bytes);
     }
     call.reply.integer(i64::from(should_delete));

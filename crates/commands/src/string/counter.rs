@@ -1,5 +1,6 @@
 //! `INCREX`: a bounded increment with an optional expiry.
 
+use slotward_crdt::Kind as ElementKind;
 use slotward_keyspace::{ExpiryPolicy, Key, SetExpiry};
 use slotward_resp::Protocol;
 use slotward_types::UnixMillis;
@@ -43,6 +44,7 @@ pub(crate) const COMMANDS: &[Command] = &[Command {
     ],
     since: "8.8.0",
     summary: "Increments the number at the key within bounds, and optionally sets its TTL.",
+    is_mergeable: true,
     run: Run::Data(increx),
     script: "> INCREX n\n1) 1\n2) 1\n> INCREX n BYINT 5 UBOUND 4\n1) 1\n2) 0\n\
         > INCREX n BYINT 5 UBOUND 4 SATURATE\n1) 4\n2) 3\n> INCREX n EX 100 ENX\n1) 5\n2) 1\n\
@@ -302,6 +304,7 @@ fn store(
     if is_past && matches!(call.db.policy(), ExpiryPolicy::Delete) {
         call.db.remove(key);
         call.effects.propagate([delete_command(call.settings.lazy_free.expire), key.bytes]);
+        call.effects.elements.deleted(key);
         call.notify(EventClass::GENERIC, "del", key.bytes);
         return;
     }
@@ -310,6 +313,8 @@ fn store(
         None if options.persist => SetExpiry::Clear,
         None => SetExpiry::Keep,
     };
+    let tracked = call.tracked_string(key);
+    call.effects.elements.incremented(key, ElementKind::String, b"", || tracked);
     let text = value.text();
     let event = match value {
         Number::Int(number) => {
@@ -321,15 +326,18 @@ fn store(
             "incrbyfloat"
         }
     };
+    call.effects.elements.replaced(key);
     call.notify(EventClass::STRING, event, key.bytes);
     let set = [b"SET".as_slice(), key.bytes, text.as_bytes()];
     if let Some(at) = expires_at {
         let mut digits = itoa::Buffer::new();
         let at = [b"PXAT".as_slice(), digits.format(at.0).as_bytes()];
         call.effects.propagate(set.into_iter().chain(at));
+        call.effects.elements.expiry(key);
         call.notify(EventClass::GENERIC, "expire", key.bytes);
     } else if options.persist && has_expiry {
         call.effects.propagate(set);
+        call.effects.elements.expiry(key);
         call.notify(EventClass::GENERIC, "persist", key.bytes);
     } else {
         call.effects.propagate(set.into_iter().chain([b"KEEPTTL".as_slice()]));

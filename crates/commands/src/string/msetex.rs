@@ -38,6 +38,7 @@ pub(crate) const COMMANDS: &[Command] = &[Command {
     summary: "Sets several keys to strings with a shared TTL, optionally only if all or none exist.",
     complexity: "O(N) with the number of keys.",
     tips: &["request_policy:multi_shard", "response_policy:all_succeeded"],
+    is_mergeable: true,
     run: Run::Data(msetex),
     script: "> MSETEX 2 {k}a 1 {k}b 2 NX EX 100\n1\n> TTL {k}b\n100\n> MSETEX 2 {k}b 3 {k}c 4 NX\n0\n\
         > MSETEX 2 {k}b 3 {k}c 4 XX\n0\n> MSETEX 1 {k}b 3 XX KEEPTTL\n1\n> TTL {k}b\n100\n\
@@ -76,6 +77,7 @@ fn msetex(call: &mut Call<'_>) -> Result<(), CmdError> {
     for index in (2..pairs_end).step_by(2) {
         let (key, value): (Key<'_>, _) = (call.key(index), call.arg(index + 1));
         call.db.set_string(&key, value, options.set_expiry(expires_at));
+        call.effects.elements.replaced(&key);
         call.notify(EventClass::STRING, "set", key.bytes);
         // Propagate one `SET` per key, for replicas that lack this command.
         match expiry_time {

@@ -1,5 +1,9 @@
 //! `ZADD`, `ZINCRBY`, `ZREM`.
 
+use slotward_crdt::{Kind as ElementKind, Precedence, encode_score};
+use slotward_keyspace::Key;
+
+use crate::Changes;
 use crate::call::Call;
 use crate::effects::EventClass;
 use crate::error::CmdError;
@@ -26,6 +30,19 @@ struct Options {
 }
 
 impl Options {
+    /// Reports that a member was given a score.
+    fn report(&self, changes: &mut Changes, key: &Key<'_>, member: &[u8], old: Option<f64>) {
+        if self.incr {
+            changes.incremented(key, ElementKind::SortedSet, member, || old.map(encode_score));
+        } else if self.gt {
+            changes.scored(key, member, Precedence::Highest);
+        } else if self.lt {
+            changes.scored(key, member, Precedence::Lowest);
+        } else {
+            changes.scored(key, member, Precedence::Latest);
+        }
+    }
+
     fn parse(call: &Call<'_>) -> Result<Options, CmdError> {
         let mut options = Options { score_index: 2, ..Options::default() };
         while let Some(word) = call.argv.get(options.score_index) {
@@ -136,6 +153,9 @@ fn add(call: &mut Call<'_>, options: Options) -> Result<(), CmdError> {
                 (Some(old), Some(new)) if old != new => outcome.updated += 1,
                 _ => {}
             }
+            if new.is_some() && call.effects.elements.are_tracked() {
+                options.report(&mut call.effects.elements, &key, &argv[index + 1], old);
+            }
             outcome.score = new;
             new
         });
@@ -175,7 +195,12 @@ pub(super) fn zrem(call: &mut Call<'_>) -> Result<(), CmdError> {
         call.reply.integer(0);
         return Ok(());
     };
-    let removed = argv.from(2).iter().filter(|member| set.remove(member).is_some()).count();
+    let removed = argv
+        .from(2)
+        .iter()
+        .filter(|member| set.remove(member).is_some())
+        .inspect(|member| call.effects.elements.removed(&key, ElementKind::SortedSet, member))
+        .count();
     let emptied = set.is_empty();
     if removed > 0 {
         call.effects.add_changes(removed as u64);

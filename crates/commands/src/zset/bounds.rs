@@ -63,6 +63,7 @@ pub(super) fn reply_member(reply: &mut Reply, item: Item<'_>, score: f64, with_s
 pub(super) fn delete_if_emptied(call: &mut Call<'_>, key: &Key<'_>, emptied: bool) {
     if emptied {
         call.db.remove_if_empty(key);
+        call.effects.elements.emptied(key);
         call.notify(EventClass::GENERIC, "del", key.bytes);
     }
 }

@@ -1,5 +1,6 @@
 //! `ZMOVE`, `BZMOVE` and `ZMOVEMEMBER`. A member takes its score and its TTL along.
 
+use slotward_crdt::Kind as ElementKind;
 use slotward_keyspace::{Expiring, Kind, ScoreBound, ZSetView};
 use slotward_resp::format_double;
 
@@ -42,6 +43,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         args: &[SOURCE, DESTINATION, SELECTION, COUNT],
         summary: "Moves members to another sorted set, by rank or by score.",
+        is_mergeable: true,
         run: Run::Data(zmove),
         script: "> ZADD {z}1 1 a 2 b 3 c\n3\n> ZMOVE {z}1 {z}2 MAX\n1) 1) c\n   2) 3\n\
             > ZMOVE {z}1 {z}1 MIN\n(nil)\n\
@@ -52,6 +54,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         args: &[SOURCE, DESTINATION, WHERE, Arg::double("timeout"), COUNT],
         summary: "Moves members to another sorted set, blocking while the source is empty.",
+        is_mergeable: true,
         run: Run::Data(bzmove),
         script: "> ZADD {z}1 1 a 2 b 3 c\n3\n> BZMOVE {z}1 {z}2 MIN 0\n1) 1) a\n   2) 1\n\
             > BZMOVE {z}3 {z}2 MAX 0.1 COUNT 2\n(nil)\n",
@@ -60,6 +63,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         args: &[SOURCE, DESTINATION, CONDITION, MEMBERS],
         summary: "Moves the given members to another sorted set.",
+        is_mergeable: true,
         run: Run::Data(zmovemember),
         script: "> ZADD {z}1 1 a 2 b 3 c\n3\n> ZMOVEMEMBER {z}1 {z}2 XX MEMBERS 1 a\n(nil)\n\
             > ZMOVEMEMBER {z}1 {z}2 MEMBERS 3 x b b NX\n1) 1) b\n   2) 2\n",
@@ -205,6 +209,8 @@ fn transfer<'m>(
     let mut new_ttls = Vec::new();
     call.reply.array(moved.len());
     for &(member, expires_at, score) in &moved {
+        call.effects.elements.removed(&source, ElementKind::SortedSet, member);
+        call.effects.elements.assigned(&target, ElementKind::SortedSet, [member]);
         is_changed |= set.insert(member, score, &call.settings.limits) != Some(score);
         if set.member_expiry(member) != expires_at {
             set.set_member_expiry(member, expires_at);

@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 
+use slotward_crdt::Kind as ElementKind;
 use slotward_keyspace::{End, Key};
 use slotward_resp::Protocol;
 
@@ -57,6 +58,11 @@ pub(super) fn pop_members(
             }
             reply_item(reply, item);
             reply.double(score);
+            if call.effects.elements.are_tracked() {
+                item.with_bytes(|member| {
+                    call.effects.elements.removed(key, ElementKind::SortedSet, member)
+                });
+            }
         });
     }
     let emptied = set.is_empty();

@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 
+use slotward_crdt::Kind as ElementKind;
 use slotward_keyspace::{Expiring, LexBound, ScoreBound, SortedSet, Value, ZSetView};
 
 use crate::call::Call;
@@ -252,9 +253,11 @@ pub(super) fn store(
     if len > 0 {
         call.db.insert(target, Value::ZSet(stored), None);
         call.effects.add_changes(1);
+        call.effects.elements.replaced(target);
         call.notify(EventClass::ZSET, event, target.bytes);
     } else if call.db.remove(target) {
         call.effects.add_changes(1);
+        call.effects.elements.deleted(target);
         call.notify(EventClass::GENERIC, "del", target.bytes);
     }
     call.reply.integer(len as i64);
@@ -287,6 +290,13 @@ fn remove(call: &mut Call<'_>, by: RangeKind, event: &'static str) -> Result<(),
         if let Some([first, last]) = ranks_to_propagate(endpoints, ZSetView::new(set, None), &ranks)
         {
             call.effects.propagate([&b"ZREMRANGEBYRANK"[..], key.bytes, &first, &last]);
+        }
+        if call.effects.elements.are_tracked() {
+            for (item, _) in set.iter_from(ranks.start).take(count) {
+                item.with_bytes(|member| {
+                    call.effects.elements.removed(&key, ElementKind::SortedSet, member)
+                });
+            }
         }
         set.remove_ranks(ranks);
         let emptied = set.is_empty();

@@ -11,16 +11,23 @@ import { Table } from '../parts/table.js';
  * @typedef {{address: string, shard: string, slots: number, lagMs: number?, links: number, behindBytes: number,
  *   logBytes: number, logSeconds: number, error: string?,
  *   progress: {streaming: number, copying: number, stopped: Record<string, unknown>}}} Master
- * @typedef {{region: {name: string, peerName: string, role: string, term: number}?, masters: Master[]}} Status
+ * @typedef {{address: string, shard: string, slots: number, receiving: number, copying: number, lagMs: number?,
+ *   metadataBytes: number, conflicts: number, error: string?}} ActiveMaster
+ * @typedef {{region: {name: string, peerName: string, phase: string}?, masters: ActiveMaster[]}} ActiveStatus
+ * @typedef {{region: {name: string, peerName: string, role: string, term: number}?, masters: Master[],
+ *   active?: ActiveStatus}} Status
  */
 
 const REFRESH_MS = 1000;
 
-/** @type {import('../parts/table.js').Column<Master>[]} */
+/** @type {import('../parts/table.js').Column<{shard: string, address: string}>[]} */
 const COLUMNS = [
   { title: 'Shard', cell: ({ shard }) => shard, by: ({ shard }) => shard, wide: true },
   { title: 'Master', cell: ({ address }) => html`<span class="mono">${address}</span>`, spare: true },
 ];
+
+/** @type {import('../parts/table.js').Column<{lagMs: number?}>} */
+const LAG = { title: 'Lag', cell: ({ lagMs }) => (lagMs === null ? 'unknown' : duration(lagMs)), by: ({ lagMs }) => lagMs ?? Number.MAX_VALUE, number: true };
 
 /** One region's state. */
 class Side {
@@ -29,7 +36,7 @@ class Side {
     ...COLUMNS,
     { title: 'Slots following', cell: ({ progress, slots }) => `${count(progress.streaming)} of ${count(slots)}`, number: true },
     { title: 'Slots to copy', cell: ({ progress }) => count(progress.copying), number: true, spare: true },
-    { title: 'Lag', cell: ({ lagMs }) => (lagMs === null ? 'unknown' : duration(lagMs)), by: ({ lagMs }) => lagMs ?? Number.MAX_VALUE, number: true },
+    LAG,
   ]);
   /** @type {Table<Master>} */
   #primary = new Table('Shards of the primary', [
@@ -37,6 +44,15 @@ class Side {
     { title: 'Links', cell: ({ links }) => count(links), number: true },
     { title: 'Region log', cell: ({ logBytes, logSeconds }) => `${size(logBytes)}, ${duration(logSeconds * 1000)}`, number: true, spare: true },
     { title: 'Unsent', cell: ({ links, behindBytes }) => (links ? size(behindBytes) : 'unknown'), by: ({ behindBytes }) => behindBytes, number: true },
+  ]);
+  /** @type {Table<ActiveMaster>} */
+  #active = new Table('Shards of an active region', [
+    ...COLUMNS,
+    { title: 'Slots receiving', cell: ({ receiving, slots }) => `${count(receiving)} of ${count(slots)}`, number: true },
+    { title: 'Slots to copy', cell: ({ copying }) => count(copying), number: true, spare: true },
+    LAG,
+    { title: 'Metadata', cell: ({ metadataBytes }) => size(metadataBytes), by: ({ metadataBytes }) => metadataBytes, number: true },
+    { title: 'Conflicts', cell: ({ conflicts }) => count(conflicts), by: ({ conflicts }) => conflicts, number: true },
   ]);
 
   /** @param {string[]} options */
@@ -49,7 +65,20 @@ class Side {
     if (!this.status.busy) await this.status.again();
   }
 
+  /** The region's name and its peer's, if it has one. */
+  get region() {
+    return this.status.value?.region ?? this.status.value?.active?.region;
+  }
+
   render() {
+    const active = this.status.value?.active;
+    if (active?.region) {
+      const { phase } = active.region;
+      return this.status.render(() => html`
+        <p><span class="tag">${phase}</span></p>
+        ${active.masters.map(({ shard, error }) => (error ? html`<p class="note">${shard}: ${error}</p>` : nothing))}
+        <section class="card">${this.#active.render(active.masters)}</section>`);
+    }
     return this.status.render(({ region, masters }) => (region ? html`
       <p><span class="tag">${region.role}</span> <span class="muted">term ${region.term}</span></p>
       ${masters.map(({ shard, progress, error }) => html`
@@ -67,7 +96,7 @@ export class Regions {
 
   #reload = async () => {
     await this.#local.reload();
-    if (this.#local.status.value?.region) await this.#peer.reload();
+    if (this.#local.region) await this.#peer.reload();
   };
 
   open() {
@@ -81,7 +110,7 @@ export class Regions {
   }
 
   render() {
-    const region = this.#local.status.value?.region;
+    const region = this.#local.region;
     if (!region) return this.#local.render();
     return html`<h2>${region.name} (this region)</h2>${this.#local.render()}<h2>${region.peerName}</h2>${this.#peer.render()}`;
   }

@@ -6,7 +6,8 @@ use slotward_topology::Topology;
 use super::{ClusterEvent, EventKind};
 
 pub(super) fn changes(before: &Topology, after: &Topology) -> Vec<ClusterEvent> {
-    let (Regions(mut old), Regions(new)) = (Regions::of(before), Regions::of(after));
+    let Regions { pairs: mut old, active: was_active } = Regions::of(before);
+    let Regions { pairs: new, active } = Regions::of(after);
     let mut events =
         Vec::from_iter(new.iter().filter_map(|(kind, region)| change(old.remove(kind), region)));
     events.extend(old.values().map(|Region { name, peer_name, .. }| {
@@ -15,6 +16,14 @@ pub(super) fn changes(before: &Topology, after: &Topology) -> Vec<ClusterEvent> 
             format!("region {name} is independent of {peer_name}"),
         )
     }));
+    for (_, own) in active.iter().filter(|(kind, _)| !was_active.contains_key(kind)) {
+        let text = format!("regions {} and {} both accept writes", own.name, own.peer_name);
+        events.push(ClusterEvent::new(EventKind::RegionPaired, text));
+    }
+    for (_, own) in was_active.iter().filter(|(kind, _)| !active.contains_key(kind)) {
+        let text = format!("region {} is independent of {}", own.name, own.peer_name);
+        events.push(ClusterEvent::new(EventKind::RegionUnpaired, text));
+    }
     events
 }
 

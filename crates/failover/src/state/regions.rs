@@ -15,9 +15,9 @@ const SWITCHING: &str = "a switch between regions is in progress: try again";
 /// Rule 18 is enforced here, in the log, because masters apply the role at different times. The log
 /// orders every move and definition either before `Yielding` or after it.
 pub(super) fn check(topology: &Topology, entry: &Entry) -> Result<(), Rejected> {
-    let Regions(regions) = Regions::of(topology);
+    let regions = Regions::of(topology);
     let is_switching =
-        regions.get(&NodeKind::Cluster).is_some_and(|region| !region.allows_changes());
+        regions.pairs.get(&NodeKind::Cluster).is_some_and(|region| !region.allows_changes());
     match entry {
         Entry::BeginMove { .. } if is_switching => refused(SWITCHING),
         Entry::SetCommon { kind, .. } | Entry::PatchCommon { kind, .. } => match kind {
@@ -25,22 +25,25 @@ pub(super) fn check(topology: &Topology, entry: &Entry) -> Result<(), Rejected> 
                 refused(SWITCHING)
             }
             SharedStateKind::Users
-                if regions.values().any(|region| region.with_users && !region.allows_changes()) =>
+                if regions
+                    .pairs
+                    .values()
+                    .any(|region| region.with_users && !region.allows_changes()) =>
             {
                 refused(SWITCHING)
             }
             _ => Ok(()),
         },
         // `MIGRATE` logs a deletion, which the follower would apply.
-        Entry::SetOpenSlot { open: Some(_), .. } if regions.contains_key(&NodeKind::Cluster) => {
+        Entry::SetOpenSlot { open: Some(_), .. } if regions.contains(&NodeKind::Cluster) => {
             refused(
                 "slots cannot move key by key in a cluster with regions: use slotward cluster reshard",
             )
         }
         Entry::Release { group, .. }
-            if regions.contains_key(&NodeKind::Plain { group: group.clone() }) =>
+            if regions.contains(&NodeKind::Plain { group: group.clone() }) =>
         {
-            refused("the group has a second region: run slotward cluster unfollow first")
+            refused("the group has a second region: run slotward cluster unfollow or leave first")
         }
         _ => Ok(()),
     }
@@ -52,8 +55,10 @@ pub(super) fn check(topology: &Topology, entry: &Entry) -> Result<(), Rejected> 
 /// the switch.
 pub(super) fn prepare_change(topology: &mut Topology, payload: &[u8]) -> ApplyResult {
     // `None` is a cluster without a second region.
-    let allows_changes =
-        |regions: Regions| regions.0.get(&NodeKind::Cluster).map(Region::allows_changes);
+    let allows_changes = |regions: Regions| {
+        let paired = regions.pairs.get(&NodeKind::Cluster).map(Region::allows_changes);
+        paired.or(regions.active.get(&NodeKind::Cluster).map(|own| own.phase.is_writable()))
+    };
     let old = allows_changes(Regions::of(topology));
     let new = allows_changes(Regions::decode(payload).unwrap_or_default());
     if old == new {

@@ -3,6 +3,7 @@
 use slotward_types::Slot;
 
 use super::{Db, ExpiryPolicy};
+use crate::{DbIndex, Key};
 
 use crate::entry::EntryView;
 use crate::table::{bucket_of, mix};
@@ -22,6 +23,21 @@ impl Db<'_> {
     /// Memory used by the slot's hash table in this database, excluding entries.
     pub fn table_bytes(&self, slot: Slot) -> usize {
         self.table_at(self.index, slot).map_or(0, |table| table.heap_bytes())
+    }
+
+    /// A key of any database, even if it has expired. Records no access.
+    pub fn stored_in(&self, db: DbIndex, key: &Key<'_>) -> Option<EntryRef<'_>> {
+        self.table_at(db, key.slot)?.find(key.hash, key.bytes).map(EntryView::entry_ref)
+    }
+
+    /// Visits the slot's keys in all databases, including expired ones.
+    pub fn for_each_stored(&self, slot: Slot, visit: &mut dyn FnMut(DbIndex, EntryRef<'_>)) {
+        self.assert_held(slot);
+        for db in self.keyspace.slots.databases_in(slot) {
+            for entry in self.table_at(db, slot).into_iter().flat_map(|table| table.iter()) {
+                visit(db, entry.entry_ref());
+            }
+        }
     }
 
     fn is_visible(&self, entry: EntryView<'_>) -> bool {

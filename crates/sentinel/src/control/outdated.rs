@@ -1,5 +1,6 @@
 //! Keeps versions without regions out of a cluster that has them. Such a node would accept writes
-//! in a follower. Its messages are ignored, so it counts as down and is never promoted.
+//! in a follower, or fail to record them in an active region. Its messages are ignored, so it counts
+//! as down and is never promoted.
 
 use std::collections::BTreeSet;
 
@@ -19,14 +20,24 @@ impl OutdatedNodes {
         message: &ToSentinel,
     ) -> bool {
         if let ToSentinel::Heartbeat(beat) = message
-            && !beat.features.includes(Features::REGIONS)
+            && !beat.features.includes(Features::ACTIVE_ACTIVE)
         {
-            if Regions::of_node(topology, beat.from.node).is_none() {
+            let needed = if Regions::membership_of(topology, beat.from.node).is_some() {
+                Features::ACTIVE_ACTIVE
+            } else if Regions::of_node(topology, beat.from.node).is_none() {
+                Features::NONE
+            } else if Regions::has_active(&topology.regions.payload) {
+                // Another group of these sentinels is active, and the node cannot read its own role.
+                Features::ACTIVE_ACTIVE
+            } else {
+                Features::REGIONS
+            };
+            if beat.features.includes(needed) {
                 self.0.remove(&stream);
             } else if self.0.insert(stream) {
                 let node = &topology.nodes[&beat.from.node];
                 tracing::error!(
-                    "ignoring {}:{}: its version lacks the feature regions; upgrade it",
+                    "ignoring {}:{}: its version lacks the feature {needed}; upgrade it",
                     node.host,
                     node.port
                 );

@@ -89,6 +89,14 @@ fn debug<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
             {
                 Err(CmdError::text("READONLY This would make the region differ from its primary"))
             }
+            ("replicate" | "populate" | "reload", 3..) | ("loadaof", 2)
+                if call.node.regions.active.membership().is_some() =>
+            {
+                Err(slotward_commands::unmergeable_error(&format!(
+                    "DEBUG {}",
+                    call.text(1).to_uppercase()
+                )))
+            }
             ("replicate", 3..) => {
                 call.node.replication.append(None, &[(call.conn.db, call.argv.from(2))]);
                 call.reply.ok();

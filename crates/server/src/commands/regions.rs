@@ -2,12 +2,14 @@
 
 use slotward_commands::{Access, Arg, CmdError, Command, Flags, KeySpec};
 use slotward_keyspace::DbIndex;
+use slotward_regions::active::ActiveStatus;
 use slotward_types::slot_of;
 
 use super::foreign_moves::{delete_slot, require_replay};
 use super::slotward::subcommand;
 use super::{ADMIN, db_index};
 use crate::execution::call::{CommandResult, Handler, HandlerFuture, NodeCall, NodeCommand};
+use crate::regions::active;
 use crate::regions::{self, FollowOptions, SwitchKind};
 
 const fn remote(
@@ -51,6 +53,28 @@ pub(super) const SWITCH: NodeCommand = NodeCommand::new(
     )
     .audited(),
     Handler::Async(switch),
+);
+
+pub(super) const JOIN: NodeCommand = NodeCommand::new(
+    remote(
+        "joinregion",
+        -3,
+        "Joins another region, so that both accept writes.",
+        &[Arg::string("address").multiple(), Arg::word("replace", "REPLACE").optional()],
+    )
+    .audited(),
+    Handler::Async(join),
+);
+
+pub(super) const LEAVE: NodeCommand = NodeCommand::new(
+    remote(
+        "leaveregion",
+        -2,
+        "Makes this active region independent of the other one.",
+        &[Arg::word("force", "FORCE").optional()],
+    )
+    .audited(),
+    Handler::Async(leave),
 );
 
 pub(super) const REGIONS: NodeCommand = NodeCommand::new(
@@ -149,10 +173,45 @@ fn switch<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
     })
 }
 
+fn join<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
+    Box::pin(async move {
+        let replace = call.is_word(call.argv.len() - 1, "REPLACE");
+        let peers = (2..call.argv.len() - usize::from(replace)).map(|index| call.text(index));
+        let by = call.conn.client.user_and_address();
+        active::join(call.node, by, peers.collect(), replace).await.map_err(error)?;
+        call.reply.ok();
+        Ok(())
+    })
+}
+
+fn leave<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
+    Box::pin(async move {
+        let is_forced = call.is_word(2, "FORCE");
+        if call.argv.len() != 2 + usize::from(is_forced) {
+            return Err(CmdError::Syntax);
+        }
+        active::leave(call.node, call.conn.client.user_and_address(), is_forced)
+            .await
+            .map_err(error)?;
+        call.reply.ok();
+        Ok(())
+    })
+}
+
+/// An active region has no primary or follower, which is all that older tools ask about.
+fn active_json(status: &ActiveStatus) -> serde_json::Result<Vec<u8>> {
+    serde_json::to_vec(&serde_json::json!({"region": null, "masters": [], "active": status}))
+}
+
 fn status<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
     Box::pin(async move {
         let node = call.node;
+        let is_active = active::committed(node).is_some();
         let json = match call.argv.len() {
+            2 if is_active => active_json(&active::region_status(node).await),
+            3 if is_active && call.is_word(2, "PEER") => {
+                active_json(&active::peer_status(node).await.map_err(error)?)
+            }
             2 => serde_json::to_vec(&regions::region_status(node).await),
             3 if call.is_word(2, "PEER") => {
                 serde_json::to_vec(&regions::peer_status(node).await.map_err(error)?)

@@ -74,7 +74,11 @@ const fn script(
     since: &'static str,
     summary: &'static str,
 ) -> Command {
-    row(name, arity, Flags::NOSCRIPT.union(flags), Group::Scripting, since, summary)
+    // Each active region has its own functions.
+    Command {
+        is_mergeable: true,
+        ..row(name, arity, Flags::NOSCRIPT.union(flags), Group::Scripting, since, summary)
+    }
 }
 
 /// The scripting commands.

@@ -52,6 +52,8 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
         regions::FOLLOW,
         regions::UNFOLLOW,
         regions::SWITCH,
+        regions::JOIN,
+        regions::LEAVE,
         regions::REGIONS,
         regions::REGION_PORT,
         regions::EMPTY,

@@ -34,6 +34,10 @@ pub(crate) struct Admission {
     paused: bool,
     /// The region's mode.
     gate: Gate,
+    /// Whether writes are recorded for another active region.
+    pub(crate) records_changes: bool,
+    /// Whether that leaves no room for commands that allocate.
+    has_too_much_metadata: bool,
     /// A follower's error reply for reads. It also applies to commands without keys.
     pub(crate) region_refusal: Option<&'static str>,
     /// The error reply for writes, if they are refused.
@@ -68,6 +72,10 @@ const MAX_STALENESS_EXCEEDED: &str =
 const REGION_TOO_STALE: &str =
     "STALE This region may be further behind than CLIENT MAX-STALENESS allows";
 pub(crate) const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'maxmemory'.";
+
+const TOO_MUCH_METADATA: &str = "OOM command not allowed while the changes that the other region has not acknowledged exceed 'maxmemory'.";
+/// For a command that was queued or parked before the region became active.
+const UNMERGEABLE: &str = "ERR This command is not supported with active-active replication";
 
 impl Admission {
     /// Captures the current state.
@@ -111,7 +119,10 @@ impl Admission {
         } else {
             None
         };
+        let records_changes = gate.mode() == Mode::Active && role.is_master();
         Admission {
+            records_changes,
+            has_too_much_metadata: records_changes && node.has_too_much_metadata(live.maxmemory),
             role,
             now: clock::unix_now(),
             expiry_policy: node.expiry_policy_of(role, has_lease, paused),
@@ -135,6 +146,8 @@ impl Admission {
         Admission {
             expiry_policy: ExpiryPolicy::Ignore,
             write_refusal: None,
+            records_changes: false,
+            has_too_much_metadata: false,
             read_refusal: None,
             region_refusal: None,
             busy_error: None,
@@ -150,14 +163,14 @@ impl Admission {
         self.expiry_policy == ExpiryPolicy::Ignore
     }
 
-    /// The expiry policy for a command. A write on a replica treats an expired key as missing, so
-    /// the key must be deleted first.
+    /// The expiry policy for a command. A write on a replica or in an active region treats an
+    /// expired key as missing, so the key must be deleted first.
     #[inline]
     pub(crate) fn policy_for(&self, flags: Flags) -> ExpiryPolicy {
-        let writes_on_replica = self.expiry_policy == ExpiryPolicy::Hide
+        let must_delete = self.expiry_policy == ExpiryPolicy::Hide
             && flags.contains(Flags::WRITE)
-            && !self.role.is_master();
-        if writes_on_replica { ExpiryPolicy::Delete } else { self.expiry_policy }
+            && (!self.role.is_master() || self.records_changes);
+        if must_delete { ExpiryPolicy::Delete } else { self.expiry_policy }
     }
 
     /// The error reply for a command that touches no data, if it is refused.
@@ -216,7 +229,16 @@ impl Admission {
     /// The error reply for a command with these flags, if it is refused.
     #[inline]
     pub(crate) fn refusal(&self, flags: Flags) -> Option<&'static str> {
-        if flags.contains(Flags::WRITE) { self.write_refusal } else { self.read_refusal }
+        if !flags.contains(Flags::WRITE) {
+            self.read_refusal
+        } else if !self.records_changes || self.write_refusal.is_some() {
+            self.write_refusal
+        } else if flags.contains(Flags::UNMERGEABLE) {
+            Some(UNMERGEABLE)
+        } else {
+            (self.has_too_much_metadata && flags.contains(Flags::DENYOOM))
+                .then_some(TOO_MUCH_METADATA)
+        }
     }
 }
 

@@ -428,12 +428,21 @@ impl<'w> Applier<'w> {
     }
 
     fn run_all(&mut self, commands: &[(DbIndex, Args<'_>)], locked: &mut Locked<'static>) {
+        self.run_locked(commands, locked);
+        self.serve_blocked(locked);
+    }
+
+    /// Runs commands whose slots are all locked. The caller serves blocked clients.
+    pub(crate) fn run_locked(
+        &mut self,
+        commands: &[(DbIndex, Args<'_>)],
+        locked: &mut Locked<'static>,
+    ) {
         self.last_tick = Ticks::now();
         for (db, argv) in commands {
             let is_done = self.run(*db, *argv, None, locked);
             assert!(is_done, "commands with dynamic slots use apply_with_dynamic_slots");
         }
-        self.serve_blocked(locked);
     }
 
     /// Serves blocked clients: `XREAD` can block on a replica too.

@@ -227,6 +227,12 @@ impl ExecutionContext<'_> {
         // A write must not lose its reply, so it checks the size itself beforehand.
         self.limit_reply(!data.flags.contains(Flags::WRITE));
         let admission = self.admission;
+        let is_recorded = admission.records_changes && data.flags.contains(Flags::WRITE);
+        if is_recorded {
+            // A client may have been blocked since before the region became active.
+            self.check_mergeable(data.id, data.flags)?;
+            self.effects.elements.start(self.conn.db);
+        }
         let event_classes = admission.live.data.notify;
         let (outcome, expired, db_events, (hits, misses)) = {
             let mut random = self.worker.random.borrow_mut();
@@ -277,6 +283,9 @@ impl ExecutionContext<'_> {
         }
         if !event_classes.is_none() {
             self.notify(data, &expired, db_events);
+        }
+        if is_recorded {
+            self.record_changes(data.argv, &expired, locked);
         }
         if self.effects.changes() > 0 || self.effects.rewritten().is_some() || !expired.is_empty() {
             self.propagate(data.slot, data.argv, expired);

@@ -60,7 +60,7 @@ pub(crate) enum MemoryStatus {
 /// Whether this node currently removes keys to stay within `maxmemory`.
 pub(super) fn is_enforced(node: &Node) -> bool {
     node.live.load().maxmemory > 0
-        && node.expiry_policy() == ExpiryPolicy::Delete
+        && node.may_delete_keys()
         && !node.persistence.loading.is_active()
 }
 
@@ -87,7 +87,7 @@ pub(crate) fn enforce_maxmemory(worker: &Worker, live: &LiveSettings) -> MemoryS
     if live.maxmemory == 0 || node.measure_memory() <= live.maxmemory {
         return MemoryStatus::Available;
     }
-    if node.expiry_policy() != ExpiryPolicy::Delete {
+    if !node.may_delete_keys() {
         // While deletions are not allowed, neither are writes.
         return live.eviction_policy.map_or(MemoryStatus::Full, |_| MemoryStatus::Waiting);
     }
@@ -167,7 +167,7 @@ pub(crate) async fn evict_in_background(worker: Rc<Worker>) {
 }
 
 /// Like [`enforce_maxmemory`], for a caller outside the barrier.
-pub(super) fn evict_slice(worker: &Worker) -> MemoryStatus {
+pub(crate) fn evict_slice(worker: &Worker) -> MemoryStatus {
     let _barrier_guard = worker.participant.enter();
     let status = enforce_maxmemory(worker, &worker.node.live.load());
     worker.node.replication.wake();
@@ -338,7 +338,12 @@ impl Evictor<'_> {
                 let mut command: OwnedArgs =
                     [delete_command(data.lazy_free.eviction), &key].into_iter().collect();
                 node.regions.mark_automatic(&mut command);
-                self.deletions.commands.push(handle.db.0, handle.slot, command.as_args());
+                node.push_deletion(
+                    handle.db,
+                    handle.slot,
+                    command.as_args(),
+                    &mut self.deletions.commands,
+                );
             }
             node.pubsub.notify(data.notify, (EventClass::EVICTED, "evicted"), handle.db, &key);
             node.tracking.flush();

@@ -120,6 +120,9 @@ impl ExecutionContext<'_> {
         {
             return self.reject_busy(id, info.flags, text);
         }
+        if let Err(error) = self.check_mergeable(id, info.flags) {
+            return self.reject(id, &error.to_string());
+        }
         if self.node.barrier.holds(Hold::RecentlySlow) && self.is_held(id, &info, argv) {
             return Flow::Wait(Wait::Barrier);
         }

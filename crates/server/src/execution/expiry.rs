@@ -113,7 +113,7 @@ pub(crate) async fn run(worker: Rc<Worker>) {
             PERIOD => node.housekeeping.expiry.keys_due.notified().await,
             _ => tokio::time::sleep(delay).await,
         }
-        let is_due = || delay < PERIOD || node.keyspace.may_have_due_slots(clock::unix_now());
+        let is_due = || delay < PERIOD || node.keyspace.may_have_due_slots(node.expiry_time());
         if !may_expire(node) || !is_due() {
             delay = PERIOD;
             continue;
@@ -142,7 +142,7 @@ pub(crate) async fn run(worker: Rc<Worker>) {
 fn may_expire(node: &Node) -> bool {
     node.housekeeping.expiry.is_active.load(Ordering::Relaxed)
         && !node.process.timers_paused.load(Ordering::Relaxed)
-        && node.expiry_policy() == ExpiryPolicy::Delete
+        && node.may_delete_keys()
         && !node.persistence.loading.is_active()
         && !node.regions.defers_expiry()
 }
@@ -208,7 +208,7 @@ impl<'w> Cycle<'w> {
         let node = &self.worker.node;
         for _ in 0..usize::from(BLOCKS).div_ceil(node.worker_count().max(1)) {
             // Leave keys that expire from now on for the next cycle, so that this one terminates.
-            let now = clock::unix_now();
+            let now = node.expiry_time();
             let mut slots = node.housekeeping.expiry.cursor.next_block();
             let mut due = SlotBatch::new();
             loop {
@@ -323,7 +323,8 @@ impl<'a> Reaper<'a> {
         let node = self.node;
         let slot = guard.slot();
         // Only the slot's owner expires keys: during a move, the owner may still extend the TTL.
-        if node.expiry_policy() != ExpiryPolicy::Delete
+        if !node.may_delete_keys()
+            || !node.may_expire_in(slot, self.now)
             || (!node.cluster.served_slots.contains(slot) && node.cluster.moves.hides(slot))
         {
             return None;
@@ -385,7 +386,7 @@ pub(crate) fn reclaim_expired(
     time_limit: Option<Duration>,
 ) -> ReclaimOutcome {
     let node = &worker.node;
-    let now = clock::unix_now();
+    let now = node.expiry_time();
     if !node.housekeeping.expiry.is_active.load(Ordering::Relaxed)
         || worker.nothing_due_at.get() == now
         || !node.keyspace.may_have_due_slots(now)

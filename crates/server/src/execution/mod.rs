@@ -1,6 +1,7 @@
 //! Command execution, from admission to propagation.
 
 pub(crate) mod acl;
+mod active;
 pub(crate) mod admission;
 pub(crate) mod apply;
 pub(crate) mod audit;

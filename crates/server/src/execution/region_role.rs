@@ -5,6 +5,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use slotward_regions::active::Membership;
 use slotward_regions::{Record, Region, Regions, Role};
 use slotward_topology::{NodeKind, SharedState, SlotRanges};
 use slotward_types::{Epoch, Millis, Slot};
@@ -17,6 +18,8 @@ use crate::services::regions::Mode;
 
 const UNDECIDED: &str =
     "READONLY This region has offered the primary role to the other one, which does not answer";
+const LEAVING: &str =
+    "READONLY This region is leaving, and waits for the other one to acknowledge its writes";
 const INCOMPLETE: &str = "TRYAGAIN This shard is copying slots from the primary region";
 
 impl Node {
@@ -53,10 +56,36 @@ impl Node {
     /// No command runs during the barrier action. Once it has applied `Yielding`, every earlier
     /// write is therefore in the log, and a checkpoint is final.
     pub(crate) async fn apply_regions(&self, shared: &SharedState) {
-        let region = self.kind().and_then(|kind| Regions::decode(&shared.payload)?.0.remove(&kind));
-        self.barrier.run(|| self.set_region(region)).await;
+        let mut regions = Regions::decode(&shared.payload).unwrap_or_default();
+        let region = self.kind().and_then(|kind| regions.pairs.remove(&kind));
+        let membership = self.kind().and_then(|kind| regions.active.remove(&kind));
+        let apply = || {
+            self.set_region(region);
+            self.set_membership(membership);
+        };
+        self.barrier.run(apply).await;
         self.regions.version.store(shared.version, Ordering::Release);
         self.regions.changed.send_replace(());
+    }
+
+    fn set_membership(&self, membership: Option<Membership>) {
+        let step = |membership: &Membership| (membership.group, membership.phase);
+        let before = self.regions.active.membership.swap(membership.clone().map(Arc::new));
+        if before.as_deref().map(step) == membership.as_ref().map(step) {
+            return;
+        }
+        match &membership {
+            Some(own) if own.phase.is_writable() => self.set_region_mode(Mode::Active),
+            Some(_) => self.set_region_mode(Mode::Leaving),
+            // The node may have missed the time between `leave` and `follow`.
+            None if self.regions.region().is_some() => return,
+            None => self.set_region_mode(Mode::Off),
+        }
+        tracing::info!("region role: {}", membership.map_or("none", |own| own.phase.name()));
+        let role = self.role.load();
+        if role.is_master() && role.epoch() > Epoch(0) {
+            self.forget_other_groups();
+        }
     }
 
     fn set_region(&self, region: Option<Region>) {
@@ -124,7 +153,7 @@ impl Node {
     pub(crate) fn log_region_role(&self) {
         match self.regions.gate().mode() {
             Mode::Primary => self.start_lineages(self.shard_slots()),
-            Mode::Off if self.regions.is_counting() => {
+            Mode::Off | Mode::Active | Mode::Leaving if self.regions.is_counting() => {
                 self.append_record(&Record::Stop);
                 self.replace_positions(None, || ());
             }
@@ -145,7 +174,8 @@ impl Node {
         mode: Mode,
     ) -> (Option<&'static str>, Option<&'static str>) {
         match mode {
-            Mode::Off | Mode::Primary | Mode::Paused => (None, None),
+            Mode::Off | Mode::Primary | Mode::Paused | Mode::Active => (None, None),
+            Mode::Leaving => (None, Some(LEAVING)),
             Mode::Undecided => (None, Some(UNDECIDED)),
             Mode::Follower => {
                 let is_complete = self.regions.positioned.load().includes(&self.shard_slots());

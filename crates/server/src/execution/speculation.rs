@@ -75,7 +75,8 @@ impl Speculation {
 impl ExecutionContext<'_> {
     /// Whether scripts may speculate. `MONITOR` would show the commands of an abandoned attempt.
     pub(super) fn may_speculate(&self) -> bool {
-        !self.node.observe.has_watchers()
+        // The metadata of an active region cannot be rolled back.
+        !self.node.observe.has_watchers() && !self.admission.records_changes
     }
 
     /// Starts recording how to undo the following commands.

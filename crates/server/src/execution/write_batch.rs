@@ -122,6 +122,14 @@ impl ExecutionContext<'_> {
             Some([rewritten]) if rewritten.as_args().bytes_total() <= COMMAND_BYTES_MAX => {
                 commands.push(db, slot, rewritten.as_args());
             }
+            // In an active region, each write is followed by its note.
+            Some(unit @ [write, note])
+                if self.admission.records_changes
+                    && write.as_args().bytes_total() + note.as_args().bytes_total()
+                        <= COMMAND_BYTES_MAX =>
+            {
+                commands.push_transaction(db, slot, unit.iter().map(|command| command.as_args()));
+            }
             _ => return false,
         }
         staged.slot_has_writes = true;

@@ -66,7 +66,10 @@ impl Node {
     /// The memory that counts towards `maxmemory`. Cheap enough for every command.
     #[inline]
     pub(crate) fn memory_counted(&self) -> u64 {
-        memory::allocated().saturating_sub(self.memory.not_counted.load(Ordering::Relaxed))
+        // In an active region, an eviction adds metadata that may be larger than its key.
+        let metadata = self.regions.active.metadata_bytes();
+        memory::allocated()
+            .saturating_sub(self.memory.not_counted.load(Ordering::Relaxed) + metadata)
     }
 
     /// Like [`Node::memory_counted`], after measuring the excluded buffers again.

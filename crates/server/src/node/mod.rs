@@ -6,6 +6,7 @@ pub(crate) mod live;
 mod log_chunks;
 mod member_auth;
 pub(crate) mod memory;
+pub(crate) mod notes;
 pub(crate) mod positions;
 pub(crate) mod role;
 pub(crate) mod shutdown;
@@ -53,7 +54,7 @@ use crate::services::maintenance::MaintenanceContext;
 use crate::services::observe::Observe;
 use crate::services::pause::{Pause, Paused};
 use crate::services::pubsub::PubSub;
-use crate::services::regions::RegionState;
+use crate::services::regions::{Mode, RegionState};
 use crate::services::release_marker::has_release_marker;
 use crate::services::stats::Stats;
 use crate::services::tracking::Tracking;
@@ -326,6 +327,15 @@ impl Node {
         self.expiry_policy_of(role, self.role.holds_lease(role), paused)
     }
 
+    /// Whether the node may expire and evict keys in the background.
+    pub(crate) fn may_delete_keys(&self) -> bool {
+        let role = self.role.load();
+        role.is_master()
+            && self.role.holds_lease(role)
+            && self.pause.data_mode() == Paused::Nothing
+            && self.regions.gate().is_writable()
+    }
+
     /// Like [`Node::expiry_policy`], for callers that have already read the lease and pause state.
     #[inline]
     pub(crate) fn expiry_policy_of(
@@ -334,7 +344,13 @@ impl Node {
         has_lease: bool,
         paused: bool,
     ) -> ExpiryPolicy {
-        if role.is_master() && has_lease && !paused && self.regions.gate().is_writable() {
+        // In an active region, reading a key must not delete it: its TTL may have been extended
+        // elsewhere.
+        if role.is_master()
+            && has_lease
+            && !paused
+            && matches!(self.regions.gate().mode(), Mode::Off | Mode::Primary)
+        {
             ExpiryPolicy::Delete
         } else {
             ExpiryPolicy::Hide
@@ -373,7 +389,11 @@ impl Node {
         for mut removal in removed {
             self.regions.mark_automatic(&mut removal.command);
             let slot = slotward_types::slot_of(removal.key());
-            commands.push(removal.db.0, slot, removal.command.as_args());
+            if removal.field_count() == 0 {
+                self.push_deletion(removal.db, slot, removal.command.as_args(), commands);
+            } else {
+                commands.push(removal.db.0, slot, removal.command.as_args());
+            }
         }
     }
 

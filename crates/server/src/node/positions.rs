@@ -273,6 +273,9 @@ impl Node {
     /// deletion is local: it is no write to the slots, and must take no position. Call inside the
     /// barrier.
     pub(crate) fn forget_positions(&self, slots: &SlotRanges) {
+        if self.regions.active.used_metadata().is_some() && self.replication.is_propagating() {
+            self.log_note(slotward_crdt::Note::Forget(slots.clone()));
+        }
         if self.regions.departures.get().is_some() {
             // Rule 4: a new tenure ends the slots' subscriptions and copies, even if they return.
             for slot in slots.slots() {

@@ -8,6 +8,7 @@ use std::sync::mpsc::{self, Receiver, SyncSender, TrySendError};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use slotward_crdt::{Metadata, Note};
 use slotward_keyspace::{Db, DbIndex, ExpiryPolicy, Key, Keyspace, Locked};
 use slotward_rdb::{
     Entry, Event, ModuleData, RawEntries, RdbError, RdbItem, ReadLimits, Reader, ReplicationAux,
@@ -19,6 +20,7 @@ use smallvec::SmallVec;
 use crate::node::live::LiveSettings;
 use crate::platform::clock;
 use crate::platform::threads::Yielder;
+use crate::services::regions::active::NOTE_AUX;
 
 /// Maximum chunks queued per helper thread.
 const HELPER_QUEUE_CAPACITY: usize = 2;
@@ -85,6 +87,8 @@ pub(crate) struct RdbMetadata {
     pub(crate) scripts: Vec<Vec<u8>>,
     /// Search index definitions.
     pub(crate) search: StoredSearch,
+    /// The metadata of an active region.
+    pub(crate) active: Option<Metadata>,
 }
 
 /// Why a data set could not be loaded.
@@ -103,6 +107,8 @@ pub(crate) enum LoadError {
     Function(String),
     #[error("a search index cannot be loaded: {0}")]
     Search(String),
+    #[error(transparent)]
+    Note(#[from] slotward_crdt::Error),
     #[error("the loader thread exited")]
     ThreadExited,
     #[error("loading was cancelled")]
@@ -128,7 +134,10 @@ impl LoadError {
     pub(crate) fn is_permanent(&self) -> bool {
         match self {
             LoadError::Rdb { error, .. } => error.is_permanent(),
-            LoadError::NoSuchDatabase(_) | LoadError::Function(_) | LoadError::Search(_) => true,
+            LoadError::NoSuchDatabase(_)
+            | LoadError::Function(_)
+            | LoadError::Search(_)
+            | LoadError::Note(_) => true,
             LoadError::ThreadExited | LoadError::Stopped => false,
         }
     }
@@ -232,6 +241,11 @@ impl<'l> Loader<'l> {
                 RdbItem::Event(Event::Entry(entry)) => self.insert(db, &mut vec![entry]),
                 RdbItem::Event(Event::End) => return Ok(()),
                 RdbItem::Event(Event::ModuleData(data)) => self.on_search(data, metadata)?,
+                RdbItem::Event(Event::Aux { name, value }) if name == NOTE_AUX.as_bytes() => {
+                    metadata.active.get_or_insert_default().apply(&Note::decode(&value)?);
+                    // The other region may have extended a TTL.
+                    self.drop_expired.store(false, Ordering::Relaxed);
+                }
                 RdbItem::Event(event) => self.on_metadata_event(event, metadata),
             }
         }

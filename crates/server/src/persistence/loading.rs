@@ -145,6 +145,7 @@ pub(crate) async fn load_rdb(
     let (metadata, file, rest) = outcome.map_err(|_| LoadError::ThreadExited)??;
     install_functions(node, metadata.functions.clone(), metadata.scripts.clone()).await?;
     node.load_positions(metadata.aux.get(POSITIONS_AUX));
+    node.replace_metadata(metadata.active.as_ref());
     let search = node.search.apply_loaded(&metadata.search);
     search.map_err(|error| LoadError::Search(error.to_string()))?;
     Ok(LoadedRdb { metadata, file, trailing_bytes: rest })
@@ -241,7 +242,7 @@ pub(crate) async fn load_snapshot(node: &Arc<Node>) -> anyhow::Result<()> {
         let is_verified = has_checksum(&mut *loaded.file, end)?;
         node.replication.restore_position(position, is_master, is_verified);
         node.replication.set_shard_epoch(snapshot::parse_epoch_aux(&loaded.metadata.aux));
-        if is_master {
+        if is_master && node.regions.active.used_metadata().is_none() {
             // Replicas that partially resync still hold these keys, so propagate their expiry.
             current.progress.expired_keys.fetch_add(remove_expired(node), Ordering::Relaxed);
         }

@@ -259,17 +259,26 @@ pub(crate) async fn save_data_set(node: &Arc<Node>, label: &str) -> anyhow::Resu
 
 /// Writes the keys of slots that this node's shard does not own.
 pub(crate) async fn save_slots(node: &Arc<Node>, slots: &SlotRanges) -> anyhow::Result<()> {
+    save_slots_as(node, slots, "of slots that belong to other shards").await
+}
+
+/// Like [`save_slots`], before another region's copy replaces them.
+pub(crate) async fn save_replaced_slots(
+    node: &Arc<Node>,
+    slots: &SlotRanges,
+) -> anyhow::Result<()> {
+    save_slots_as(node, slots, "that another region's data replaces").await
+}
+
+async fn save_slots_as(
+    node: &Arc<Node>,
+    slots: &SlotRanges,
+    description: &str,
+) -> anyhow::Result<()> {
     // A label that already has a file is skipped, so other slots at this offset need another one.
     let first = slots.slots().next().map_or(0, Slot::get);
     let label = format!("{}-from-{first}-at-{}", slots.count(), node.replication.offset());
-    save_keys(
-        node,
-        "slots",
-        &label,
-        Some(slots.slots().collect()),
-        "of slots that belong to other shards",
-    )
-    .await
+    save_keys(node, "slots", &label, Some(slots.slots().collect()), description).await
 }
 
 /// Writes the keys that a copy from the primary region is about to replace.

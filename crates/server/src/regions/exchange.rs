@@ -219,7 +219,7 @@ pub(super) async fn reply(node: &Arc<Node>, request: &Exchange) -> anyhow::Resul
     Ok(summary)
 }
 
-async fn source_masters(node: &Arc<Node>) -> Vec<SourceMaster> {
+pub(super) async fn source_masters(node: &Arc<Node>) -> Vec<SourceMaster> {
     let mut lookups = JoinSet::new();
     for members::Member { id, slots, .. } in members::masters(node) {
         let node = node.clone();

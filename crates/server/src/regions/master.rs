@@ -63,10 +63,19 @@ impl Master {
 
     /// Waits until the in-sync set holds the log up to `end` (rule 1).
     pub(super) async fn wait_replicated(&self, end: ReplOffset) -> anyhow::Result<()> {
+        self.wait_for_in_sync_set(end, is_replicated).await
+    }
+
+    /// Waits until `holds` accepts `end` and the offset of the in-sync set.
+    pub(super) async fn wait_for_in_sync_set(
+        &self,
+        end: ReplOffset,
+        holds: fn(ReplOffset, ReplOffset) -> bool,
+    ) -> anyhow::Result<()> {
         let node = &self.node;
         loop {
             let (in_sync_offset, _) = node.in_sync.status(end);
-            let is_held = is_replicated(end, in_sync_offset);
+            let is_held = holds(end, in_sync_offset);
             // Checked after reading the offset: in another epoch, it would describe another
             // master's log.
             ensure!(self.is_current(), "the shard has a new master");

@@ -6,6 +6,7 @@
 //!
 //! Rule numbers refer to docs/internals/cross-region.md.
 
+pub(crate) mod active;
 mod backfill;
 mod connection;
 mod copy;
@@ -64,6 +65,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(10);
 pub(crate) fn start(node: &Arc<Node>, listeners: Option<Vec<TcpListener>>) -> anyhow::Result<()> {
     node.start_counting();
     node.spawn_on_applier(supervise);
+    node.spawn_on_applier(active::supervise);
     listeners.map_or(Ok(()), |listeners| serve::start(node, listeners))
 }
 

@@ -14,7 +14,7 @@ use anyhow::{Context, bail, ensure};
 use slotward_commands::CmdError;
 use slotward_keyspace::DbIndex;
 use slotward_regions::{Pair, Region, Regions, Resync};
-use slotward_topology::SharedStateKind;
+use slotward_topology::{NodeKind, SharedStateKind};
 use slotward_types::host_port;
 use tokio::time::timeout;
 
@@ -29,6 +29,8 @@ use crate::platform::memory::human_bytes;
 use crate::platform::random::random_bytes;
 
 pub(super) const NO_REGION: &str = "there is no second region: slotward cluster follow adds one";
+const IS_ACTIVE: &str =
+    "an active region has no primary or follower: slotward cluster leave makes it independent";
 pub(super) const NO_SENTINELS: &str = "the node has no sentinels, which regions need: add a second node to the cluster, or set sentinels";
 pub(super) const CHANGED_MEANWHILE: &str =
     "the region's role has changed meanwhile: see slotward cluster regions";
@@ -71,15 +73,34 @@ async fn update(
     by: String,
     edit: impl Fn(Option<Region>) -> anyhow::Result<Option<Region>>,
 ) -> anyhow::Result<()> {
+    update_regions(node, by, &|regions, kind| {
+        ensure!(!regions.active.contains_key(kind), IS_ACTIVE);
+        let next = edit(regions.pairs.remove(kind))?;
+        regions.pairs.extend(next.map(|region| (kind.clone(), region)));
+        Ok(())
+    })
+    .await
+}
+
+pub(super) fn ensure_not_active(node: &Node) -> anyhow::Result<()> {
+    ensure!(super::active::committed(node).is_none(), IS_ACTIVE);
+    Ok(())
+}
+
+/// Edits the regions in the Raft log. `edit` also gets this node's cluster or group.
+pub(super) async fn update_regions(
+    node: &Node,
+    by: String,
+    edit: &dyn Fn(&mut Regions, &NodeKind) -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
     let kind = node.kind().filter(|_| control::has_sentinels(node)).context(NO_SENTINELS)?;
     let next = || {
         // The state and its version must come from one topology. If this node's is outdated, the
         // log then rejects the entry.
         let map = node.cluster.slot_map.load();
         let mut regions = Regions::of(map.topology());
-        let next = edit(regions.0.remove(&kind))
-            .map_err(|error| CmdError::Other(error.to_string().into()))?;
-        regions.0.extend(next.map(|region| (kind.clone(), region)));
+        edit(&mut regions, &kind).map_err(|error| CmdError::Other(error.to_string().into()))?;
+
         Ok((map.topology().regions.version, regions.encode(), ()))
     };
     Ok(update_shared_state(node, by, SharedStateKind::Regions, next).await?)
@@ -186,13 +207,38 @@ pub(super) async fn region_facts(node: &Arc<Node>) -> anyhow::Result<Vec<NodeFac
     Ok(facts)
 }
 
+/// The memory that a node's slots use in the other region, on average.
+pub(super) fn expected_bytes(own: &NodeFacts, sources: &[NodeFacts]) -> u64 {
+    let share = |source: &NodeFacts| {
+        let bytes_per_slot = source.data_bytes / source.slots.count().max(1) as u64;
+        bytes_per_slot * source.slots.intersection(&own.slots).count() as u64
+    };
+    sources.iter().filter(|source| source.is_master).map(share).sum()
+}
+
+pub(super) fn check_addresses(addresses: &[String]) -> anyhow::Result<()> {
+    ensure!(
+        addresses.len() <= ADDRESSES_MAX,
+        "at most {ADDRESSES_MAX} source addresses are allowed"
+    );
+    for address in addresses {
+        host_port::parse(address).with_context(|| format!("{address:?} is not HOST:PORT"))?;
+    }
+    Ok(())
+}
+
+/// An ID for two regions.
+pub(super) fn random_id() -> u64 {
+    u64::from_le_bytes(random_bytes()) >> (u64::BITS - PAIR_ID_BITS)
+}
+
 /// Checks that a node can hold its part of the source's data.
 ///
 /// The primary accepts writes without asking the follower, so a write that the follower cannot
 /// apply would stop its slot later.
 fn check_follower(own: &NodeFacts, sources: &[NodeFacts], replace: bool) -> anyhow::Result<()> {
     let address = &own.address;
-    let mut bytes = 0;
+
     for source in sources {
         ensure!(own.id != source.id, "a region cannot follow itself");
         ensure!(
@@ -210,11 +256,8 @@ fn check_follower(own: &NodeFacts, sources: &[NodeFacts], replace: bool) -> anyh
             "{address} has a lower proto-max-bulk-len than the source ({})",
             source.bulk_bytes_max
         );
-        if source.is_master {
-            let bytes_per_slot = source.data_bytes / source.slots.count().max(1) as u64;
-            bytes += bytes_per_slot * source.slots.intersection(&own.slots).count() as u64;
-        }
     }
+    let bytes = expected_bytes(own, sources);
     ensure!(
         own.maxmemory == 0 || bytes < own.maxmemory,
         "{address} needs about {} for its slots, but its maxmemory is {}",
@@ -237,13 +280,8 @@ pub(crate) async fn follow(
     by: String,
     options: FollowOptions,
 ) -> anyhow::Result<()> {
-    ensure!(
-        options.sources.len() <= ADDRESSES_MAX,
-        "at most {ADDRESSES_MAX} source addresses are allowed"
-    );
-    for address in &options.sources {
-        host_port::parse(address).with_context(|| format!("{address:?} is not HOST:PORT"))?;
-    }
+    ensure_not_active(node)?;
+    check_addresses(&options.sources)?;
     if let Some(region) = committed(node) {
         return follow_again(node, by, region, options).await;
     }
@@ -265,7 +303,7 @@ pub(crate) async fn follow(
     let source_name = region_name(&sources);
     let own_name = region_name(&own);
     ensure!(source_name != own_name, "both regions are named {source_name}: set region-name");
-    let id = u64::from_le_bytes(random_bytes()) >> (u64::BITS - PAIR_ID_BITS);
+    let id = random_id();
     let Pair { mut primary, mut follower } =
         Region::pair(id, source_name, own_name, options.with_users);
     primary.peer_addresses = announced_addresses(&own);
@@ -283,13 +321,13 @@ pub(crate) async fn follow(
 }
 
 /// The first `region-name` of these nodes or, if none has one, the first address.
-fn region_name(nodes: &[NodeFacts]) -> &str {
+pub(super) fn region_name(nodes: &[NodeFacts]) -> &str {
     let names = nodes.iter().map(|node| node.region_name.as_str());
     let addresses = nodes.iter().map(|node| node.address.as_str());
     names.chain(addresses).find(|name| !name.is_empty()).unwrap_or_default()
 }
 
-fn announced_addresses(nodes: &[NodeFacts]) -> Vec<String> {
+pub(super) fn announced_addresses(nodes: &[NodeFacts]) -> Vec<String> {
     let distinct: BTreeSet<String> = nodes.iter().map(|node| node.announced.clone()).collect();
     distinct.into_iter().take(ADDRESSES_MAX).collect()
 }
@@ -348,6 +386,7 @@ async fn follow_again(
 /// This needs no consent, because it must work when the other region is lost. The two are separate
 /// data sets afterwards.
 pub(crate) async fn unfollow(node: &Arc<Node>, by: String) -> anyhow::Result<bool> {
+    ensure_not_active(node)?;
     let region = committed(node).context(NO_REGION)?;
     update(node, by, |_| Ok(None)).await?;
     if !region.role.is_follower() {

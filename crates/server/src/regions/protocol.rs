@@ -3,9 +3,12 @@
 
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
+use slotward_regions::active::Membership;
 use slotward_regions::{Backfill, Checkpoint, Lineages, Region};
 use slotward_topology::{SharedStateKind, SlotRanges};
 use slotward_types::{Millis, NodeId, ReplId, ReplOffset};
+
+use super::active::protocol::ActiveRequest;
 
 /// The protocol version. A node refuses any other.
 pub(super) const VERSION: u32 = 1;
@@ -50,6 +53,10 @@ pub(super) enum Request {
     Copy(Region, SlotRanges),
     /// An encoded request of `slotward_verify`. Its encoded response.
     Verify(ByteBuf),
+    /// See [`ActiveRequest`].
+    Active(ActiveRequest),
+    /// Turns the connection into a link to this active region. `()`, then `LinkMessage`s.
+    ActiveLink(Membership),
 }
 
 /// The facts that `follow` checks.

@@ -1,6 +1,5 @@
 //! Serves `region-port`: authenticates a connection, then handles or relays its requests.
 
-use std::convert::Infallible;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,6 +8,7 @@ use anyhow::{Context, ensure};
 use serde::de::DeserializeOwned;
 use serde_bytes::ByteBuf;
 use slotward_regions::Block;
+use slotward_regions::active::Membership;
 use slotward_regions::frame::{self, Decoder, HEADER_BYTES};
 use slotward_tls::Wire;
 use slotward_topology::SharedStateKind;
@@ -21,8 +21,8 @@ use super::connection::{Connection, IDLE_TIMEOUT};
 use super::master::Master;
 use super::protocol::{Hello, Request, VERSION};
 use super::{
-    RETRY_DELAY, backfill, copy, definitions, dial, exchange, members, pairing, replica, source,
-    status, verify,
+    RETRY_DELAY, active, backfill, copy, definitions, dial, exchange, members, pairing, replica,
+    source, status, verify,
 };
 use crate::cluster::control::NO_REQUESTER;
 use crate::node::Node;
@@ -84,8 +84,10 @@ async fn serve(node: Arc<Node>, socket: TcpStream, handshake: Rc<()>) -> anyhow:
         Ok(Some(target)) => relay(wire, target).await,
         Ok(None) => {
             let mut connection = Connection::new(&node, wire);
-            let Err(error) = handle_requests(&node, &mut connection).await;
-            connection.close_with(&error).await;
+            match handle_requests(&node, &mut connection).await {
+                Ok(peer) => active::adopt_link(&node, connection, peer),
+                Err(error) => connection.close_with(&error).await,
+            }
         }
         Err(error) => Connection::new(&node, wire).close_with(&error).await,
     }
@@ -137,10 +139,11 @@ async fn relay(client: Wire, target: Wire) {
     }
 }
 
+/// Runs until the connection fails, or an active region turns it into a link.
 async fn handle_requests(
     node: &Arc<Node>,
     connection: &mut Connection,
-) -> anyhow::Result<Infallible> {
+) -> anyhow::Result<Membership> {
     connection.reply(&()).await?;
     loop {
         match connection.receive().await? {
@@ -175,8 +178,11 @@ async fn handle_requests(
                 connection.reply(&ByteBuf::from(verify::handle(node, &request).await?)).await
             }
             Request::Link(follower) => {
-                return source::serve(Master::new(node)?, connection, follower).await;
+                let Err(error) = source::serve(Master::new(node)?, connection, follower).await;
+                Err(error)
             }
+            Request::Active(request) => active::reply(node, connection, request).await,
+            Request::ActiveLink(peer) => return Ok(peer),
             Request::Copy(follower, slots) => {
                 copy::send(Master::new(node)?, connection, &follower, &slots).await
             }

@@ -32,7 +32,7 @@ const REPORTED_LAG_MS: u64 = 10_000;
 const EXPIRED: &str = "the certificate of region-port or its CA has expired, so no new link can open: replace the files";
 
 /// The value of `region_lag_ms` while the age of the data has no bound.
-const UNKNOWN_LAG: i64 = -1;
+pub(super) const UNKNOWN_LAG: i64 = -1;
 
 /// Stores a problem, and logs it unless it is a repetition.
 pub(super) fn report(problem: &Mutex<Option<String>>, text: String) {
@@ -73,7 +73,7 @@ pub(super) fn follower_problem(node: &Node) -> Option<String> {
 }
 
 /// The node's most urgent problem.
-fn problem(node: &Node) -> Option<String> {
+pub(super) fn problem(node: &Node) -> Option<String> {
     let stats = &node.regions.stats;
     // Open links outlive the certificate, so nothing else would show this.
     let expires_at = node.network.security.region_cert_expires_at.load(Ordering::Relaxed);
@@ -157,15 +157,20 @@ pub(crate) async fn peer_status(node: &Arc<Node>) -> anyhow::Result<RegionStatus
     timeout(PEER_TIMEOUT, call).await.ok().context("the request timed out")?
 }
 
+pub(super) fn write_field(out: &mut String, name: &str, value: &dyn ToString) {
+    write!(out, "region_{name}:{}\r\n", value.to_string().replace(['\r', '\n'], " "))
+        .expect("writing to a string cannot fail");
+}
+
 /// Writes the `regions` section of `INFO`.
 pub(crate) fn info(node: &Node, out: &mut String) {
+    if let Some(membership) = node.regions.active.membership() {
+        return super::active::info(node, &membership, out);
+    }
     let Some(region) = node.regions.region() else { return out.push_str("region_role:none\r\n") };
     let status = node_status(node);
     let stats = &node.regions.stats;
-    let mut field = |name: &str, value: &dyn ToString| {
-        write!(out, "region_{name}:{}\r\n", value.to_string().replace(['\r', '\n'], " "))
-            .expect("writing to a string cannot fail");
-    };
+    let mut field = |name: &str, value: &dyn ToString| write_field(out, name, value);
     field("role", &region.role.name());
     field("name", &region.name);
     field("peer", &region.peer_name);

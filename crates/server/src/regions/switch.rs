@@ -36,6 +36,7 @@ pub(crate) enum SwitchKind {
 /// A planned switch only commits the claim here, and [`super::exchange`] drives the rest. A forced
 /// one is complete with this commit, and the old primary accepts writes until it hears of the term.
 pub(crate) async fn switch(node: &Arc<Node>, by: String, kind: SwitchKind) -> anyhow::Result<()> {
+    pairing::ensure_not_active(node)?;
     let is_forced = kind != SwitchKind::Planned;
     if is_forced {
         hold_all_copies(node).await;

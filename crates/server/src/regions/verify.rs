@@ -40,8 +40,11 @@ pub(crate) async fn relay(
     target: Option<NodeId>,
     request: &[u8],
 ) -> anyhow::Result<Vec<u8>> {
-    let region = pairing::committed(node).context(pairing::NO_REGION)?;
     let connecting = async {
+        if let Some(own) = super::active::committed(node) {
+            return super::active::connect(node, &own, target, None).await;
+        }
+        let region = pairing::committed(node).context(pairing::NO_REGION)?;
         match target {
             Some(id) => dial::peer_node(node, &region, id).await,
             None => dial::peer(node, &region, None, None).await,

@@ -391,6 +391,7 @@ impl Follower {
                 node.scripts.install_loaded(functions.clone());
                 let old = node.keyspace.replace(&loaded.keyspace);
                 let search = node.search.apply_loaded(&loaded.search);
+                node.replace_metadata(loaded.active.as_ref());
                 node.replace_positions(loaded.positions.as_ref(), || {
                     replication.log.restart(id, offset, Some(db))
                 });

@@ -33,6 +33,8 @@ pub(crate) struct LoadedDataSet {
     pub(crate) search: StoredSearch,
     /// The slots' positions, if there is a second region.
     pub(crate) positions: Option<String>,
+    /// The metadata of an active region.
+    pub(crate) active: Option<slotward_crdt::Metadata>,
 }
 
 /// Receives the result of a load.
@@ -93,7 +95,7 @@ fn load(
     let stream_db = metadata.aux.get(STREAM_DB_AUX).and_then(|db| db.parse().ok()).unwrap_or(0);
     let keys = progress.keys.into_inner();
     let positions = metadata.aux.get(POSITIONS_AUX).cloned();
-    let RdbMetadata { functions, scripts, search, .. } = metadata;
+    let RdbMetadata { functions, scripts, search, active, .. } = metadata;
     Ok(LoadedDataSet {
         keyspace,
         stream_db,
@@ -102,5 +104,6 @@ fn load(
         scripts,
         search,
         positions,
+        active,
     })
 }

@@ -6,10 +6,11 @@ use std::time::Instant;
 
 use anyhow::ensure;
 use parking_lot::Mutex;
+use slotward_crdt::Clock;
 use slotward_keyspace::{
     DbIndex, EntryRef, LargeEntry, SnapshotId, SnapshotSink, WalkCursor, WalkStep,
 };
-use slotward_regions::Position;
+use slotward_regions::{Era, Position};
 use slotward_types::{Slot, slot_of};
 use slotward_verify::{KeyDigest, Mark, Summary};
 
@@ -115,6 +116,14 @@ impl Drop for Job {
 
 /// The positions of the mark's slots. All slots of a non-clustered group share that of slot 0.
 fn positions(node: &Node, mark: &Mark) -> BTreeMap<Slot, Position> {
+    if let Some(metadata) = node.regions.active.used_metadata() {
+        // Active regions have the same data in a slot if they have the same vector.
+        let position = |slot| {
+            let clock = metadata.clock(slot).filter(Clock::is_confirmed)?;
+            Some((slot, Position { era: Era(clock.vector.fingerprint()), count: 0 }))
+        };
+        return mark.slots.slots().filter_map(position).collect();
+    }
     let is_cluster = node.is_cluster();
     node.with_positions(|positions, _| {
         let position = |slot| {

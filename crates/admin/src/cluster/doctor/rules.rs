@@ -61,6 +61,8 @@ const RULES: &[(&str, Rule)] = &[
     ("region-link", regions::link),
     ("region-log", regions::short_log),
     ("region-port", regions::missing_port),
+    ("region-metadata", regions::metadata),
+    ("region-conflicts", regions::conflicts),
     ("disk-unhealthy", disks::unhealthy),
     ("disk-full", disks::disk_full),
     ("save-failed", disks::save_failed),

@@ -1,6 +1,7 @@
 //! `slotward cluster follow`, `regions`, `switch` and `unfollow`. The nodes do the work, so an
 //! interrupted command leaves nothing half done.
 
+pub(super) mod active;
 mod render;
 
 use std::io::{IsTerminal, Write};
@@ -71,8 +72,12 @@ pub(crate) struct Switch {
 
 /// Sends a `SLOTWARD` subcommand to any node.
 fn call(access: &Access, arguments: &[&str]) -> anyhow::Result<String> {
+    call_within(access, arguments, CALL_TIMEOUT)
+}
+
+fn call_within(access: &Access, arguments: &[&str], timeout: Duration) -> anyhow::Result<String> {
     let (_, address) = access.connect_any()?;
-    access.connect_with_timeout(&address, CALL_TIMEOUT)?.text(&[&["SLOTWARD"], arguments].concat()).map_err(
+    access.connect_with_timeout(&address, timeout)?.text(&[&["SLOTWARD"], arguments].concat()).map_err(
         |error| match error {
             ClientError::ErrorReply(address, text) if KnownError::Unsupported.matches(&text) => anyhow!(
                 "{address} is not a data node with the feature regions: name a node, or upgrade it"
@@ -87,6 +92,16 @@ fn call(access: &Access, arguments: &[&str]) -> anyhow::Result<String> {
 
 pub(super) fn own_status(access: &Access) -> anyhow::Result<RegionStatus> {
     Ok(serde_json::from_str(&call(access, &["REGIONS"])?)?)
+}
+
+/// Like [`own_status`], for a command that makes no sense in an active region.
+fn paired_status(access: &Access) -> anyhow::Result<RegionStatus> {
+    let status = own_status(access)?;
+    ensure!(
+        status.region.is_some() || active::own_status(access)?.region.is_none(),
+        "an active region has no primary or follower: slotward cluster leave makes it independent"
+    );
+    Ok(status)
 }
 
 fn peer_status(access: &Access) -> anyhow::Result<RegionStatus> {
@@ -152,6 +167,11 @@ pub(crate) fn regions(access: &Access, options: &Regions) -> anyhow::Result<()> 
 
 fn describe(access: &Access, as_json: bool) -> anyhow::Result<String> {
     let own = own_status(access)?;
+    if own.region.is_none()
+        && let Some(text) = active::describe(access, as_json)?
+    {
+        return Ok(text);
+    }
     let peer = peer_status(access).map_err(|error| format!("{error:#}"));
     if as_json {
         return Ok(serde_json::json!({"local": own, "peer": peer.as_ref().ok(), "peerError": peer.as_ref().err()}).to_string());
@@ -165,7 +185,7 @@ fn describe(access: &Access, as_json: bool) -> anyhow::Result<String> {
 }
 
 pub(crate) fn switch(access: &Access, options: &Switch) -> anyhow::Result<()> {
-    let before = own_status(access)?;
+    let before = paired_status(access)?;
     let Region { name, peer_name, role, term, .. } = before.region.as_ref().context(NO_REGION)?;
     if *role == Role::Primary {
         // Without the other region's word, it may have been forced to take over.
@@ -230,7 +250,7 @@ pub(crate) fn switch(access: &Access, options: &Switch) -> anyhow::Result<()> {
 }
 
 pub(crate) fn unfollow(access: &Access) -> anyhow::Result<()> {
-    let status = own_status(access)?;
+    let status = paired_status(access)?;
     let Region { name, peer_name, role, .. } = status.region.as_ref().context(NO_REGION)?;
     for master in status.masters.iter().filter(|master| role.is_follower() && master.incomplete > 0)
     {

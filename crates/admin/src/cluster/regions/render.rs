@@ -26,16 +26,19 @@ pub(super) fn problems(status: &RegionStatus) -> Vec<String> {
     lines
 }
 
-fn follower_cells(master: &NodeStatus) -> [String; 3] {
-    let lag = match master.lag_ms {
+pub(super) fn lag(ms: Option<u64>) -> String {
+    match ms {
         None => "unknown".to_owned(),
         Some(ms @ ..10_000) => format!("{ms} ms"),
         Some(ms) => format!("{} s", ms.div_ceil(1000)),
-    };
+    }
+}
+
+fn follower_cells(master: &NodeStatus) -> [String; 3] {
     [
         format!("{}/{}", master.progress.streaming, master.slots),
         master.progress.copying.to_string(),
-        lag,
+        lag(master.lag_ms),
     ]
 }
 

@@ -27,7 +27,7 @@ const POLL_BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// How long the first pass waits for a node to reach the mark. A link that reconnects loses it.
 const FIRST_MARK_TIMEOUT: Duration = Duration::from_secs(3);
-const NOT_COMPARABLE: &str = "its slots are moving, catching up, being copied or stopped";
+const NOT_COMPARABLE: &str = "its slots are moving, catching up, being copied or stopped, or two active regions keep writing to them";
 
 /// The options of `verify`.
 #[derive(Debug, Clone, Args)]

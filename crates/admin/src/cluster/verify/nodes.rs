@@ -10,7 +10,7 @@ use slotward_verify::{Member, Request, Response, decode, encode};
 
 use crate::access::Access;
 use crate::client::Client;
-use crate::cluster::regions::own_status;
+use crate::cluster::regions::{active, own_status};
 
 /// Long enough for a listing to cross a slow link between regions.
 const RELAY_TIMEOUT: Duration = Duration::from_secs(120);
@@ -69,6 +69,19 @@ pub(super) struct Layout {
     pub(super) peer_error: Option<String>,
 }
 
+struct OtherRegion {
+    name: String,
+    is_primary: bool,
+}
+
+fn other_region(access: &Access) -> anyhow::Result<Option<OtherRegion>> {
+    if let Some(own) = own_status(access)?.region {
+        return Ok(Some(OtherRegion { name: own.peer_name, is_primary: own.role.is_follower() }));
+    }
+    let own = active::own_status(access)?.region;
+    Ok(own.map(|own| OtherRegion { name: own.peer_name, is_primary: false }))
+}
+
 impl Layout {
     pub(super) fn discover(access: &Access, is_local: bool) -> anyhow::Result<Layout> {
         let members = local_members(access)?.into_iter();
@@ -76,18 +89,16 @@ impl Layout {
             members.map(|member| Node { member, remote_region: None }).collect();
         let mut peer_error = None;
         let mut is_primary_remote = false;
-        if !is_local && let Some(region) = own_status(access)?.region {
+        if !is_local && let Some(region) = other_region(access)? {
             match relay(access, "ANY", &Request::Members { uses_tls: false }).and_then(into_members)
             {
                 Ok(members) => {
-                    is_primary_remote = region.role.is_follower();
-                    let remote =
-                        |member| Node { member, remote_region: Some(region.peer_name.clone()) };
+                    is_primary_remote = region.is_primary;
+                    let remote = |member| Node { member, remote_region: Some(region.name.clone()) };
                     nodes.extend(members.into_iter().map(remote));
                 }
                 Err(error) => {
-                    peer_error =
-                        Some(format!("region {}: {error:#}", region.peer_name.escape_debug()))
+                    peer_error = Some(format!("region {}: {error:#}", region.name.escape_debug()))
                 }
             }
         }

@@ -261,6 +261,7 @@ pub(super) async fn flush_data(node: &Arc<Node>) {
     let flush = || {
         let detached = node.keyspace.flush(DbSet::All);
         node.replace_positions(None, || ());
+        node.replace_metadata(None);
         node.tracking.flush();
         detached
     };

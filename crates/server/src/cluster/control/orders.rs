@@ -163,6 +163,9 @@ impl DataPlaneControl {
                 if node.regions.region().is_some() || node.regions.is_counting() {
                     node.barrier.run(|| node.log_region_role()).await;
                 }
+                if node.regions.active.used_metadata().is_some() {
+                    node.barrier.run(|| node.resume_metadata()).await;
+                }
                 // The sentinels' next acknowledgements grant the lease, which ends this pause.
                 node.pause.hold(Paused::Everything, clock::boot_now() + PAUSE_MAX);
                 self.set_role(true, epoch);

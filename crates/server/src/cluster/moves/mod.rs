@@ -44,6 +44,7 @@ use crate::execution::apply::{
 use crate::execution::locking::{self, SharedGuard};
 use crate::execution::worker::Worker;
 use crate::node::Node;
+use crate::node::notes::notes_in;
 use crate::persistence::rollback;
 use crate::platform::clock;
 use crate::services::fencing::Fencing;
@@ -639,7 +640,7 @@ fn same_slot_batch<'u>(
     from: usize,
 ) -> SmallVec<[SingleKeyCommand<'u>; PREFETCH_GROUP]> {
     let simple = |unit: Unit<'u>| match unit.len() {
-        1 => unit
+        1 if !unit.has_attachments => unit
             .commands()
             .next()
             .and_then(|(db, argv)| SingleKeyCommand::of(node, DbIndex(db), argv)),
@@ -653,18 +654,24 @@ fn same_slot_batch<'u>(
 }
 
 /// Executes one command, or one transaction.
-async fn execute_unit(applier: &mut Applier<'_>, unit: &Unit<'_>) -> Result<(), ApplyError> {
+async fn execute_unit(applier: &mut Applier<'_>, unit: &Unit<'_>) -> anyhow::Result<()> {
     let commands: SmallVec<[(DbIndex, Args<'_>); 4]> =
         unit.commands().map(|(db, args)| (DbIndex(db), args)).collect();
-    if !commands.is_empty() {
+    let notes: Vec<_> =
+        if unit.has_attachments { notes_in(unit.bytes()).collect() } else { Vec::new() };
+    if !commands.is_empty() || !notes.is_empty() {
         let node = &applier.worker().node;
         ApplyError::check(node, &commands)?;
         let slot = slot_of_unit(node, &commands);
+        let mut noted = Ok(());
         let append = || {
-            node.replication.append_timestamp(clock::unix_now());
-            node.replication.append(slot, &commands);
+            if !notes.is_empty() {
+                noted = node.apply_notes(unit.bytes());
+            }
+            node.append_with_notes(slot, &commands, &notes);
         };
         applier.apply(&commands, append).await;
+        noted?;
     } else if let Some(record) = Record::from_unit(unit.bytes()) {
         let _barrier = applier.worker().participant.enter();
         applier.worker().node.append_record(&record);

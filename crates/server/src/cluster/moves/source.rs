@@ -9,9 +9,11 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
 use slotward_commands::{CommandLookup, Flags};
+use slotward_crdt::Note;
 use slotward_failover::{MoveEvent, StageKey};
 use slotward_keyspace::{Db, DbIndex, Locked};
 use slotward_regions::Record;
+use slotward_replication::attachment_unit;
 use slotward_replication::{Frame, Target};
 use slotward_resp::encode_command;
 use slotward_topology::{Member, SlotRanges};
@@ -23,6 +25,7 @@ use super::copy::{self, Commands, END_OF_PARTS};
 use super::wire;
 use crate::execution::worker::Worker;
 use crate::node::Node;
+use crate::node::notes::notes_in;
 use crate::platform::clock;
 use crate::platform::stream::Stream;
 
@@ -108,8 +111,13 @@ async fn send_slots(
     let slots: Arc<[Slot]> = job.slots.slots().collect();
     let progress =
         node.cluster.moves.reports.begin_copy(job.key.id, count_keys(worker, &slots).await);
-    let lineages = || node.with_positions(|positions, _| positions.lineages(&job.slots));
-    let (mut copy, lineages) = copy::begin(node, slots.clone(), progress, lineages).await?;
+    let capture = || {
+        let lineages = node.with_positions(|positions, _| positions.lineages(&job.slots));
+        (lineages, node.metadata_snapshot(&job.slots))
+    };
+    let (mut copy, (lineages, metadata)) =
+        copy::begin(node, slots.clone(), progress, capture).await?;
+    let mut notes = metadata.into_notes();
     let mut positions = Record::Set(lineages).for_move(&job.slots);
     let at = copy.changes.position();
     let id = job.key.id;
@@ -117,7 +125,10 @@ async fn send_slots(
     let report_progress = || node.cluster.moves.notify(MoveEvent::CopyProgress { id, attempt });
     let mut throttle = Throttle { excess_bytes: 0.0, since: Instant::now() };
     for number in 0u32.. {
-        let mut part = copy.parts.recv().await.context("the copy ended early")?;
+        let mut part = match part_of_notes(&mut notes) {
+            Some(part) => part,
+            None => copy.parts.recv().await.context("the copy ended early")?,
+        };
         let is_last = part == END_OF_PARTS;
         if let Some(record) = positions.take_if(|_| is_last) {
             part = record.to_unit();
@@ -141,6 +152,17 @@ async fn send_slots(
         report_progress();
     }
     send_changes(node, job, link, copy, end_rx).await
+}
+
+/// The next part with an active region's metadata, if any is left.
+fn part_of_notes(notes: &mut dyn Iterator<Item = Note>) -> Option<Vec<u8>> {
+    let mut part = Vec::new();
+    while part.len() < CHUNK_BYTES
+        && let Some(note) = notes.next()
+    {
+        part.extend(attachment_unit(&[note.encode()]));
+    }
+    (!part.is_empty()).then_some(part)
 }
 
 /// Sends the writes that follow the snapshot, up to the offset in `end_rx`.
@@ -272,7 +294,14 @@ impl SlotFilter<'_> {
             }
         }
         match (moving, others) {
-            (0, _) => {}
+            (0, _) => {
+                let notes = notes_in(bytes)
+                    .filter_map(|note| Note::decode(note).ok()?.for_move(self.slots));
+                let notes: Vec<_> = notes.map(|note| note.encode()).collect();
+                if !notes.is_empty() {
+                    self.keep(frame, &attachment_unit(&notes));
+                }
+            }
             (_, 0) => self.keep(frame, bytes),
             _ => self.cross_slot_command = Some("a transaction".to_owned()),
         }

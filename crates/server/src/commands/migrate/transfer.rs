@@ -225,6 +225,9 @@ fn remove(
         return Err(CmdError::text("UNBLOCKED this node's role changed while the keys were sent"));
     }
     node.regions.gate().check_writable()?;
+    if node.is_active_region() {
+        return Err(slotward_commands::unmergeable_error("MIGRATE"));
+    }
     let key = node.keyspace.key(&moved.name);
     let now = clock::unix_now();
     let policy = node.expiry_policy();

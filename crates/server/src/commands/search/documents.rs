@@ -38,6 +38,9 @@ pub(super) async fn add(call: &mut NodeCall<'_>) -> CommandResult {
     }
     call.in_slot(slot_of(key), DB, |view, call| {
         check_ownership(call, key)?;
+        if call.node.is_active_region() {
+            return Err(slotward_commands::unmergeable_error("FT.ADD"));
+        }
         if !may_write(view, key, &definition, &request)? {
             call.reply.simple("NOADD");
             return Ok(());
@@ -173,12 +176,14 @@ fn propagate_writes(
     call.worker.stats.changes.add(1);
     // Propagate expirations first: the old key's deletion must not follow the new write.
     call.propagate_expired(view);
+    // An active region gets here only with a deletion.
+    let notes = call.node.record_deletion(DB, key);
+    let commands = writes.iter().map(|(.., command)| command).chain(&notes);
     match &mut call.conn.pending_effects {
-        Some(buffered) => buffered.extend(writes.iter().map(|(.., command)| (DB, command.clone()))),
+        Some(buffered) => buffered.extend(commands.map(|command| (DB, command.clone()))),
         None => {
             call.node.replication.append_timestamp(call.now);
-            let commands: Vec<_> =
-                writes.iter().map(|(.., command)| (DB, command.as_args())).collect();
+            let commands: Vec<_> = commands.map(|command| (DB, command.as_args())).collect();
             call.conn.last_write = call.node.replication.append(Some(slot_of(key)), &commands);
         }
     }

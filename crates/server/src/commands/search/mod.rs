@@ -53,7 +53,8 @@ const fn command(
     args: &'static [Arg],
     summary: &'static str,
 ) -> Command {
-    Command { args, ..row(name, arity, flags, Group::Search, "1.0.0", summary) }
+    // Each active region has its own indexes.
+    Command { args, is_mergeable: true, ..row(name, arity, flags, Group::Search, "1.0.0", summary) }
 }
 
 const fn query(
@@ -81,6 +82,7 @@ const fn add_document(name: &'static str) -> NodeCommand {
     NodeCommand::new(
         Command {
             keys: KEYS,
+            is_mergeable: false,
             ..command(name, -4, WRITE, ARGS, "Writes a document, as HSET does.")
         },
         Handler::Async(|call| Box::pin(documents::add(call))),

@@ -29,6 +29,8 @@ pub(crate) struct UnitBatch {
     /// The database and the stream offset after the last unit.
     pub(crate) db: u16,
     pub(crate) end: ReplOffset,
+    /// Whether any unit may have attachments.
+    pub(crate) has_attachments: bool,
 }
 
 #[derive(Debug, Clone, Copy, Default)]
@@ -155,6 +157,7 @@ impl UnitBatch {
         self.bytes.extend_from_slice(unit.bytes());
         self.db = unit.db;
         self.end = unit.end;
+        self.has_attachments |= unit.has_attachments;
         true
     }
 
@@ -232,5 +235,6 @@ impl UnitBatch {
         reset(&mut self.keys, RETAINED_ITEMS);
         reset(&mut self.slots, RETAINED_ITEMS);
         self.units.clear();
+        self.has_attachments = false;
     }
 }

@@ -244,6 +244,8 @@ impl ScriptHost<'_, '_> {
             return Err(CallError::Abandoned);
         }
         let info = *self.context.node.commands.info(id);
+        let mergeable = self.context.check_mergeable(id, info.flags);
+        mergeable.map_err(|error| CallError::Refused(error.to_string().into()))?;
         self.admit(&info, argv)?;
         if let Some(text) = self.context.denial_in_script(id, argv) {
             return Err(CallError::Refused(text.into()));
@@ -283,7 +285,9 @@ impl ScriptHost<'_, '_> {
         } else {
             inner.run_queued(id, argv, &mut session.locks.locked);
         }
+        // In an active region, the write crosses in any case, so the replicas need it too.
         if session.skips_propagation
+            && !context.admission.records_changes
             && let Some(propagated) = &mut context.conn.pending_effects
         {
             propagated.truncate(propagated_len);

@@ -7,12 +7,14 @@ use slotward_persistence::aof::{Segment, timestamp_line, write_entry};
 use slotward_persistence::{Disk, Replacement};
 use slotward_rdb::{Event, ReadLimits, Reader};
 use slotward_regions::Record;
+use slotward_replication::attachment_unit;
 use slotward_resp::encode_command;
 use slotward_search::index_commands;
 
 use crate::node::live::LiveSettings;
 use crate::platform::clock;
 use crate::services::regions::POSITIONS_AUX;
+use crate::services::regions::active::NOTE_AUX;
 
 /// Converts a snapshot file into the base and removes the snapshot. Returns the size of the base.
 pub(super) fn write(
@@ -62,6 +64,9 @@ fn rdb_to_commands(
             }
             Event::Aux { name, value } if name == POSITIONS_AUX.as_bytes() => {
                 positions = Record::from_text(&value)
+            }
+            Event::Aux { name, value } if name == NOTE_AUX.as_bytes() => {
+                commands.extend(attachment_unit(&[value]));
             }
             Event::End => break,
             _ => {}

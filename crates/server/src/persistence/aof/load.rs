@@ -475,6 +475,12 @@ async fn replay(
             }
             position.on_unit(&unit);
             worker.node.count_loaded(&unit);
+            if unit.has_attachments
+                && let Err(error) = worker.node.apply_notes(unit.bytes())
+            {
+                batches.finish(ignore).await.map_err(batch_error)?;
+                return Err(corruption(name, file_bytes, at.0, &error));
+            }
             shard_epoch = parse_epoch(unit.bytes()).or(shard_epoch);
             if unit.is_empty() {
                 continue;

@@ -21,6 +21,7 @@ use slotward_keyspace::{
 use slotward_rdb::{Dialect, Preamble, RdbOptions, ReplicationAux, Section, Writer};
 use slotward_replication::StreamPoint;
 use slotward_topology::ShardId;
+use slotward_topology::SlotRanges;
 use slotward_types::{Epoch, Slot, slot_of};
 
 use crate::node::Node;
@@ -30,6 +31,7 @@ use crate::platform::threads::{Yielder, at_low_priority};
 pub(crate) use crate::services::pressure::Pressure;
 use crate::services::pressure::{PendingEntry, needs_priority};
 use crate::services::regions::POSITIONS_AUX;
+use crate::services::regions::active::NOTE_AUX;
 pub(crate) use save::{
     SaveError, SaveTarget, StartedSave, begin_save, begin_save_slots, remove_temp_files,
     temporary_name,
@@ -164,6 +166,8 @@ impl PreparedSnapshot {
                 .extra_aux
                 .extend(self.node.persistence.aof.snapshot_aux(self.node.stats.changes()));
         }
+        let metadata =
+            self.slots.is_none().then(|| self.node.metadata_snapshot(&SlotRanges::full()));
         self.options.field_ttls = keyspace.has_expiring_fields();
         let keys = keyspace.total_keys();
         let progress = self.progress;
@@ -185,7 +189,7 @@ impl PreparedSnapshot {
         self.node.measure_overhead();
         self.node.persistence.pressure.record_progress();
         let id = keyspace.begin_snapshot(sink.clone());
-        Snapshot { node: self.node, participant: self.participant, sink, id, progress }
+        Snapshot { node: self.node, participant: self.participant, sink, id, progress, metadata }
     }
 }
 
@@ -307,6 +311,8 @@ pub(crate) struct Snapshot {
     participant: Participant,
     sink: Arc<Sink>,
     id: SnapshotId,
+    /// The metadata of an active region, until it is written.
+    metadata: Option<slotward_crdt::Snapshot>,
     progress: Arc<Progress>,
 }
 
@@ -317,7 +323,7 @@ impl Snapshot {
     /// # Errors
     /// If `emit` fails or the snapshot is cancelled.
     pub(crate) fn encode(
-        self,
+        mut self,
         mut emit: impl FnMut(Vec<u8>) -> io::Result<()> + Send,
     ) -> io::Result<u64> {
         let mut cursor =
@@ -334,6 +340,10 @@ impl Snapshot {
             pressure.record_progress();
             emit(chunk)
         };
+        for note in self.metadata.take().unwrap_or_default().into_notes() {
+            self.sink.writer.lock().aux(NOTE_AUX, &note.encode());
+            self.emit_chunks(&mut yielder, &mut emit)?;
+        }
         let should_stop = || progress.needs_priority() || pressure.is_urgent();
         at_low_priority(|| self.scan(&mut cursor, &mut emit, should_stop))??;
         progress.needs_priority.fetch_or(pressure.is_urgent(), Ordering::Relaxed);

@@ -2,6 +2,7 @@
 //!
 //! Rule numbers refer to docs/internals/cross-region.md.
 
+pub(crate) mod active;
 pub(crate) mod backlog;
 pub(crate) mod log;
 pub(crate) mod segments;
@@ -44,6 +45,10 @@ pub(crate) enum Mode {
     /// follower may have taken over (rule 15).
     Undecided,
     Follower,
+    /// Writes are recorded for another region that also accepts them.
+    Active,
+    /// An active region refuses writes, until the other has all earlier ones.
+    Leaving,
 }
 
 /// The mode, and a counter of the other changes that outdate a batch's admission.
@@ -60,14 +65,16 @@ impl Gate {
             1 => Mode::Primary,
             2 => Mode::Paused,
             3 => Mode::Undecided,
-            _ => Mode::Follower,
+            4 => Mode::Follower,
+            5 => Mode::Active,
+            _ => Mode::Leaving,
         }
     }
 
     /// Whether a master may change data on its own, for example to expire keys.
     #[inline]
     pub(crate) fn is_writable(self) -> bool {
-        matches!(self.mode(), Mode::Off | Mode::Primary)
+        matches!(self.mode(), Mode::Off | Mode::Primary | Mode::Active)
     }
 
     /// For a write that has waited since its admission, possibly through a switch.
@@ -167,6 +174,7 @@ pub(crate) struct RegionState {
     /// Whether slots have been emptied for a copy that is still being loaded.
     pub(crate) is_loading_copy: AtomicBool,
     pub(crate) stats: RegionStats,
+    pub(crate) active: active::ActiveState,
 }
 
 impl RegionState {
@@ -201,7 +209,8 @@ impl RegionState {
     /// Whether active expiry waits, because the other region may have taken over while this node was
     /// down. Each expired key would then cost a copy of its slot.
     pub(crate) fn defers_expiry(&self) -> bool {
-        self.gate().mode() != Mode::Off && !self.has_asked_peer.load(Ordering::Relaxed)
+        !matches!(self.gate().mode(), Mode::Off | Mode::Active)
+            && !self.has_asked_peer.load(Ordering::Relaxed)
     }
 
     /// Whether the node keeps positions.

@@ -5,6 +5,7 @@ use super::{Diagnostics, Facts, Level, RuleHit, hit_if_any, nodes_matching};
 const LAG_MS_MAX: i64 = 10_000;
 /// The outage that a full region log should at least cover.
 const LOG_SECONDS_MIN: u64 = 600;
+const STABLE_AGE_MS_MAX: u64 = 15_000;
 const ADVICE: &str = "slotward cluster regions shows both sides (docs/operate/regions.md).";
 
 /// A finding with the first error that the matching nodes report.
@@ -24,6 +25,10 @@ fn with_cause(
     Vec::from_iter(hit_if_any(level, what, nodes_matching(facts, matches), ADVICE))
 }
 
+fn is_active(facts: &Facts) -> bool {
+    facts.reachable().any(|(_, node)| !node.text("region_conflicts").is_empty())
+}
+
 pub(super) fn stopped(facts: &Facts) -> Vec<RuleHit> {
     let is_undecided = |node: &Diagnostics| {
         node.text("region_role") == "yielding" && !node.text("region_error").is_empty()
@@ -31,7 +36,11 @@ pub(super) fn stopped(facts: &Facts) -> Vec<RuleHit> {
     let mut hits = with_cause(
         facts,
         Level::Serious,
-        "slots have stopped following the primary region",
+        if is_active(facts) {
+            "slots have stopped merging the other region's writes"
+        } else {
+            "slots have stopped following the primary region"
+        },
         |node| node.number("region_slots_stopped") > 0,
     );
     hits.extend(with_cause(
@@ -53,7 +62,11 @@ pub(super) fn link(facts: &Facts) -> Vec<RuleHit> {
     let mut hits = with_cause(
         facts,
         Level::Warning,
-        "the follower region is behind or disconnected",
+        if is_active(facts) {
+            "the other region's writes are late or missing"
+        } else {
+            "the follower region is behind or disconnected"
+        },
         is_behind,
     );
     hits.extend(with_cause(
@@ -63,6 +76,35 @@ pub(super) fn link(facts: &Facts) -> Vec<RuleHit> {
         has_other_problem,
     ));
     hits
+}
+
+/// Metadata is kept until both active regions have acknowledged a write.
+pub(super) fn metadata(facts: &Facts) -> Vec<RuleHit> {
+    let is_held = |node: &Diagnostics| node.number("region_stable_age_ms") > STABLE_AGE_MS_MAX;
+    let mut hits = with_cause(
+        facts,
+        Level::Warning,
+        "metadata and expired keys accumulate, because the active regions do not acknowledge each other's writes",
+        is_held,
+    );
+    hits.extend(with_cause(
+        facts,
+        Level::Serious,
+        "writes are refused until the region has left",
+        |node| node.text("region_role") == "leaving",
+    ));
+    hits
+}
+
+pub(super) fn conflicts(facts: &Facts) -> Vec<RuleHit> {
+    let count: u64 = facts.reachable().map(|(_, node)| node.number("region_conflicts")).sum();
+    let nodes = nodes_matching(facts, |node| node.number("region_conflicts") > 0);
+    Vec::from_iter(hit_if_any(
+        Level::Hint,
+        format!("{count} values have lost against a concurrent write in another region"),
+        nodes,
+        "If that is not intended, write each key in one region (docs/operate/active-active.md).",
+    ))
 }
 
 fn lags(node: &Diagnostics) -> bool {
@@ -87,7 +129,7 @@ pub(super) fn short_log(facts: &Facts) -> Vec<RuleHit> {
 
 pub(super) fn missing_port(facts: &Facts) -> Vec<RuleHit> {
     let nodes = nodes_matching(facts, |node| {
-        node.number("region_term") > 0 && node.number("region_port") == 0
+        !node.text("region_peer").is_empty() && node.number("region_port") == 0
     });
     let what = "nodes have no region-port, so they cannot reach the other region as masters";
     Vec::from_iter(hit_if_any(

@@ -107,7 +107,7 @@ impl Decimal {
 
     /// Returns the negation.
     #[must_use]
-    pub(crate) fn negated(self) -> Decimal {
+    pub fn negated(self) -> Decimal {
         match self {
             // Negating `i128::MIN` overflows.
             Decimal::Exact(scaled) => match scaled.checked_neg() {
@@ -119,7 +119,7 @@ impl Decimal {
     }
 
     /// Whether `self` is greater than `other`.
-    pub(crate) fn is_greater_than(self, other: Decimal) -> bool {
+    pub fn is_greater_than(self, other: Decimal) -> bool {
         match (self, other) {
             (Decimal::Exact(a), Decimal::Exact(b)) => a > b,
             _ => self.to_f64() > other.to_f64(),
@@ -127,7 +127,7 @@ impl Decimal {
     }
 
     /// Converts to the nearest double.
-    pub(crate) fn to_f64(self) -> f64 {
+    pub fn to_f64(self) -> f64 {
         match self {
             Decimal::Exact(scaled) => scaled as f64 / SCALE as f64,
             Decimal::Float(float) => float,

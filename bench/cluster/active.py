@@ -1,0 +1,77 @@
+"""The cost of active-active replication, its metadata and its lag: `make bench-active`."""
+
+import argparse
+import concurrent.futures
+import pathlib
+import statistics
+import subprocess
+import tempfile
+
+from bench.cluster.regions import ROUND_TRIP_MS, lag_p99_ms, workers_us
+from bench.node.cpu import cpu_us
+from support.active import active_regions, drive
+from support.harness import eventually
+from support.regions import Region, disconnected, two_regions
+from support.wires import distant_sites
+
+REQUESTS = 600_000
+ELEMENTS = 500_000
+
+
+def cost(region: Region, command: str) -> tuple[float, float]:
+    """Microseconds per command on the master: in its workers, and in all its threads."""
+    (master,) = region.masters()
+    workers, total = workers_us(master.pid), cpu_us(master.pid)
+    options = ["-p", master.port, "-P", 16, "-n", REQUESTS, "-r", 100_000, "-d", 32, "-t", command]
+    subprocess.run(["redis-benchmark", *map(str, options)], check=True, capture_output=True)
+    eventually(lambda: not any(region.infos("metadata_bytes")), "stable data")
+    return (workers_us(master.pid) - workers) / REQUESTS, (cpu_us(master.pid) - total) / REQUESTS
+
+
+def measure_cost(folder: pathlib.Path, rounds: int) -> None:
+    with (active_regions(folder / "active", replicas=1) as (east, _),
+          two_regions(folder / "alone", follow=False, replicas=1) as (alone, _),
+          concurrent.futures.ThreadPoolExecutor() as pool):
+        for command in ("set", "get"):
+            costs = [list(pool.map(cost, (alone, east), [command] * 2)) for _ in range(rounds + 1)][1:]
+            for column, name in enumerate(("workers", "all threads")):
+                before, after = (statistics.median(pair[side][column] for pair in costs) for side in (0, 1))
+                print(f"{command.upper()}, {name}: {before:.3f} µs alone, {after:.3f} µs active "
+                      f"({after / before - 1:+.1%})")
+
+
+def measure_metadata(folder: pathlib.Path, _rounds: int) -> None:
+    """The memory that is freed when changes become stable. The names of each element have 12 bytes."""
+    loads = {"string": [("SET", f"{number:012}", 1) for number in range(ELEMENTS)],
+             "field": [("HSET", f"{number // 10:010}", f"f{number % 10}", 1) for number in range(ELEMENTS)]}
+    with active_regions(folder) as (east, west):
+        for name, commands in loads.items():
+            with disconnected(east, west):
+                drive(east, commands)
+                held, estimate = east.nodes[0].info("memory")["used_memory"], east.infos("metadata_bytes")[0]
+            eventually(lambda: not any(east.infos("metadata_bytes")), "stable data")
+            freed = held - east.nodes[0].info("memory")["used_memory"]
+            print(f"metadata per changed {name}: {freed / ELEMENTS:.0f} bytes ({estimate / ELEMENTS:.0f} estimated)")
+
+
+def measure_distance(folder: pathlib.Path, rounds: int) -> None:
+    with (distant_sites(ROUND_TRIP_MS) as (sites, _),
+          active_regions(folder, sites=sites, replicas=1) as (east, west)):
+        # The first round opens TCP's congestion window.
+        ages = [lag_p99_ms(east, west)[0] for _ in range(rounds + 1)][1:]
+        print(f"lag at 10 MB/s, p99: {statistics.median(ages):.0f} ms ({max(ages):.0f} at worst)")
+
+
+def main() -> None:
+    parts = {"cost": measure_cost, "metadata": measure_metadata, "distance": measure_distance}
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--rounds", type=int, default=5)
+    parser.add_argument("--only", choices=parts)
+    options = parser.parse_args()
+    for name in [options.only] if options.only else parts:
+        with tempfile.TemporaryDirectory() as folder:
+            parts[name](pathlib.Path(folder), options.rounds)
+
+
+if __name__ == "__main__":
+    main()

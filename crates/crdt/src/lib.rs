@@ -1,0 +1,74 @@
+//! Active-active replication: each slot is a delta-state CRDT.
+//!
+//! Values stay in the keyspace, which this crate reads through [`Store`]. It keeps metadata only
+//! for recent changes. The server and the simulator both drive it. Rule numbers refer to
+//! docs/internals/active-active.md.
+//!
+//! **Invariant:** two regions whose vectors for a slot are equal have equal data in it.
+//!
+//! Read the modules in this order:
+//!
+//! - `clock` and `element`: how writes are identified, and how one value merges.
+//! - `write`, `delta` and `merge`: the way of a write into another region.
+//! - `note` and `metadata`: its way to replicas and files.
+//! - `link`, `recovery` and `rebase`: subscriptions, and what follows a loss of data.
+
+mod amount;
+mod clock;
+mod delta;
+mod draft;
+mod element;
+mod link;
+mod merge;
+mod metadata;
+mod note;
+mod plant;
+mod rebase;
+mod recovery;
+mod store;
+mod table;
+mod write;
+
+pub use clock::{Clock, Identity, Progress, RegionId, RegionSet, Timestamp, Vector, Version};
+pub use delta::Delta;
+pub use element::Precedence;
+pub use link::{Batch, CLOCK_SKEW_MS_MAX, LinkId, Receiver, Sender, Subscription, Visit, may_send};
+pub use merge::Merged;
+pub use metadata::{Metadata, SlotState, Snapshot};
+pub use note::{NOTE_PREFIX, Note};
+#[cfg(feature = "plants")]
+pub use plant::{Plant, plant};
+pub use recovery::{Recovery, Report};
+pub use store::{
+    Edit, EmptyStore, KeyName, Kind, Name, Store, decode_score, encode_expiry, encode_score,
+};
+pub use write::Change;
+
+/// Why a note, a delta or a slot cannot be processed.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Error {
+    /// The bytes do not decode, or describe impossible data.
+    #[error("the metadata of active-active replication is damaged: {0}")]
+    Damaged(String),
+    /// The key holds a value that regions cannot merge.
+    #[error(
+        "the key \"{}\" in database {} has a type or a member TTL that active-active replication does not support: delete it",
+        .0.name[..100.min(.0.name.len())].escape_ascii(),
+        .0.db
+    )]
+    Unsupported(KeyName),
+    /// Rule 15. The field is the difference in seconds.
+    #[error("the other region's clock is {0} s ahead of this node's: synchronize the clocks")]
+    ClockAhead(i64),
+}
+
+impl From<postcard::Error> for Error {
+    fn from(error: postcard::Error) -> Error {
+        Error::Damaged(error.to_string())
+    }
+}
+
+/// Appends the encoding of `value` to `out`.
+fn encode(value: &impl serde::Serialize, out: &mut Vec<u8>) {
+    postcard::to_io(value, out).expect("writing to memory cannot fail");
+}

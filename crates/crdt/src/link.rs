@@ -1,0 +1,384 @@
+//! Both ends of a link, on which a master receives another region's changes to its slots.
+//!
+//! A link delivers its messages in order, or ends. It lasts no longer than either master's epoch.
+
+use serde::{Deserialize, Serialize};
+use slotward_topology::SlotRanges;
+use slotward_types::{ReplOffset, Slot, UnixMillis};
+
+use crate::Error;
+use crate::clock::{Progress, RegionId, RegionSet, Timestamp, Vector};
+use crate::delta::{Delta, Extent};
+use crate::merge::Merged;
+use crate::metadata::{Metadata, SlotState};
+use crate::note::{Note, ProgressGroups};
+use crate::plant::{Plant, planted};
+use crate::recovery::{Recovery, Report};
+use crate::store::{Edit, Store};
+
+/// Rule 15: how far another region's timestamps may be ahead of the local clock.
+pub const CLOCK_SKEW_MS_MAX: i64 = 5000;
+
+/// Rule 1: whether a message may leave that was built when the log ended at `end`.
+pub fn may_send(end: ReplOffset, in_sync_offset: ReplOffset) -> bool {
+    end <= in_sync_offset || planted(Plant::SendsUnreplicated)
+}
+
+/// Identifies one of a receiver's links.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct LinkId(pub u64);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+enum Wanted {
+    /// The slot is not confirmed yet. The source may need its report all the same.
+    Nothing,
+    /// A copy, and the deltas after it.
+    Copy,
+    Deltas,
+}
+
+/// A message to the source: changes of the link's slots.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Subscription {
+    serial: u64,
+    added: Vec<(Slot, Wanted, Report)>,
+    removed: SlotRanges,
+}
+
+/// A message from the source.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct Batch {
+    /// The last subscription that the source had received.
+    pub serial: u64,
+    /// At most one per slot.
+    pub deltas: Vec<Delta>,
+    /// Valid after the deltas.
+    heartbeats: Vec<(Progress, SlotRanges)>,
+    /// Slots whose subscriptions have ended.
+    rejected: Vec<Slot>,
+}
+
+impl Batch {
+    /// Whether [`Receiver::finish`] needs the owned slots.
+    pub fn has_heartbeats(&self) -> bool {
+        !self.heartbeats.is_empty()
+    }
+
+    /// Checks rule 15.
+    ///
+    /// # Errors
+    ///
+    /// If a timestamp is too far ahead of `now`.
+    pub fn check_clock(&self, now: UnixMillis) -> Result<(), Error> {
+        let writes = self.deltas.iter().map(|delta| match &delta.extent {
+            Extent::Since(_) => delta.vector.latest(),
+            Extent::Copy(progress) => delta.vector.latest().max(progress.heard.latest()),
+        });
+        let heartbeats = self.heartbeats.iter().map(|(progress, _)| progress.heard.latest());
+        let ahead = writes.chain(heartbeats).max().unwrap_or_default().millis().0 - now.0;
+        if ahead > CLOCK_SKEW_MS_MAX && !planted(Plant::AcceptsAnyClock) {
+            return Err(Error::ClockAhead(ahead / 1000));
+        }
+        Ok(())
+    }
+}
+
+#[derive(Clone, Copy)]
+struct Served {
+    wanted: Wanted,
+    /// The writes that the receiver has, or will have once the link has delivered them.
+    since: Vector,
+    /// The slot's floor when the report arrived.
+    floor: Timestamp,
+}
+
+/// The result of [`Sender::visit`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Visit {
+    /// The batch has all there is to send for the slot.
+    Done,
+    /// Lock the slot, and visit it again with a store.
+    NeedsStore,
+}
+
+/// The source's end of a link.
+pub struct Sender {
+    peer: RegionId,
+    slots: Vec<Option<Served>>,
+    revisions: Vec<u32>,
+    batch: Batch,
+    batch_bytes: usize,
+    heartbeats: ProgressGroups,
+}
+
+impl Sender {
+    /// A link to a master of `peer`, without any slots.
+    pub fn new(peer: RegionId, metadata: &Metadata) -> Sender {
+        Sender {
+            peer,
+            slots: vec![None; metadata.slot_count()],
+            revisions: vec![0; metadata.slot_count()],
+            batch: Batch::default(),
+            batch_bytes: 0,
+            heartbeats: ProgressGroups::default(),
+        }
+    }
+
+    /// Handles a subscription. The batch must have been taken.
+    pub fn subscribe(
+        &mut self,
+        subscription: Subscription,
+        owned: &SlotRanges,
+        metadata: &Metadata,
+        recovery: &mut Recovery,
+    ) {
+        self.batch.serial = subscription.serial;
+        for slot in subscription.removed.slots() {
+            self.slots[slot.index()] = None;
+        }
+        for (slot, wanted, report) in subscription.added {
+            let Some(clock) = metadata.clock(slot).filter(|_| owned.contains(slot)) else {
+                self.reject(slot);
+                continue;
+            };
+            recovery.on_report(slot, &clock, self.peer, report);
+            self.slots[slot.index()] =
+                Some(Served { wanted, since: report.vector, floor: clock.floor });
+        }
+    }
+
+    /// Ends a slot's subscription, for example because it has moved.
+    pub fn reject(&mut self, slot: Slot) {
+        self.slots[slot.index()] = None;
+        self.batch.rejected.push(slot);
+    }
+
+    /// The slots to visit: those that have changed, or all for a heartbeat.
+    pub fn due_slots(&mut self, metadata: &Metadata, with_heartbeat: bool) -> Vec<Slot> {
+        let mut due = Vec::new();
+        for (slot, seen) in Slot::all().zip(&mut self.revisions) {
+            let revision = metadata.revision(slot);
+            let has_changed = std::mem::replace(seen, revision) != revision;
+            if (has_changed || with_heartbeat) && self.slots[slot.index()].is_some() {
+                due.push(slot);
+            }
+        }
+        due
+    }
+
+    /// Adds what the receiver lacks of an owned slot to the batch.
+    ///
+    /// # Errors
+    ///
+    /// If a copy is due, and the slot has a key that cannot be merged.
+    pub fn visit(
+        &mut self,
+        slot: Slot,
+        metadata: &Metadata,
+        store: Option<&dyn Store>,
+        with_heartbeat: bool,
+    ) -> Result<Visit, Error> {
+        let visit =
+            metadata.read(slot, |state| self.visit_state(slot, state, store, with_heartbeat));
+        visit.unwrap_or_else(|| {
+            self.reject(slot);
+            Ok(Visit::Done)
+        })
+    }
+
+    fn visit_state(
+        &mut self,
+        slot: Slot,
+        state: &SlotState,
+        store: Option<&dyn Store>,
+        with_heartbeat: bool,
+    ) -> Result<Visit, Error> {
+        let clock = &state.clock;
+        let Some(served) = &mut self.slots[slot.index()] else { return Ok(Visit::Done) };
+        if !clock.is_confirmed() && served.floor != clock.floor {
+            // The slot has been with another master since, and needs a new report.
+            self.reject(slot);
+            return Ok(Visit::Done);
+        }
+        if !clock.is_confirmed() || served.wanted == Wanted::Nothing {
+            return Ok(Visit::Done);
+        }
+        // The receiver has its own writes.
+        served.since[self.peer] = clock.vector[self.peer];
+        if served.wanted == Wanted::Copy || !served.since.includes(&clock.vector) {
+            let Some(store) = store else { return Ok(Visit::NeedsStore) };
+            let delta = if served.wanted == Wanted::Copy {
+                state.copy(slot, store)?
+            } else {
+                state.delta(slot, store, served.since)
+            };
+            served.wanted = Wanted::Deltas;
+            served.since = clock.vector;
+            self.batch_bytes += delta.bytes();
+            self.batch.deltas.push(delta);
+        }
+        if with_heartbeat {
+            self.heartbeats.insert(slot, &clock.progress);
+        }
+        Ok(Visit::Done)
+    }
+
+    /// The size of the deltas in the batch.
+    pub fn batch_bytes(&self) -> usize {
+        self.batch_bytes
+    }
+
+    /// Takes the batch, unless it is empty.
+    pub fn take_batch(&mut self) -> Option<Batch> {
+        let next = Batch { serial: self.batch.serial, ..Batch::default() };
+        let mut batch = std::mem::replace(&mut self.batch, next);
+        batch.heartbeats = self.heartbeats.take();
+        self.batch_bytes = 0;
+        let is_empty =
+            batch.deltas.is_empty() && batch.heartbeats.is_empty() && batch.rejected.is_empty();
+        (!is_empty).then_some(batch)
+    }
+}
+
+#[derive(Clone, Copy)]
+struct Subscribed {
+    link: LinkId,
+    serial: u64,
+    wanted: Wanted,
+}
+
+/// A master's end of all of its links to one region.
+pub struct Receiver {
+    peer: RegionId,
+    /// Only a slot's newest subscription counts, which keeps its report true (rule 13).
+    slots: Vec<Option<Subscribed>>,
+    serial: u64,
+}
+
+impl Receiver {
+    /// A receiver without subscriptions.
+    pub fn new(peer: RegionId, metadata: &Metadata) -> Receiver {
+        Receiver { peer, slots: vec![None; metadata.slot_count()], serial: 0 }
+    }
+
+    /// The message that makes a link carry exactly these owned slots, unless it already does.
+    pub fn subscribe(
+        &mut self,
+        link: LinkId,
+        slots: &SlotRanges,
+        metadata: &Metadata,
+        recovery: &Recovery,
+        regions: &RegionSet,
+    ) -> Option<Subscription> {
+        let serial = self.serial + 1;
+        let mut added = Vec::new();
+        let mut removed = Vec::new();
+        for (slot, current) in Slot::all().zip(&mut self.slots) {
+            let clock = slots.contains(slot).then(|| metadata.clock(slot)).flatten();
+            let Some(clock) = clock else {
+                removed.extend(current.take_if(|current| current.link == link).map(|_| slot));
+                continue;
+            };
+            let wanted = if clock.is_confirmed() {
+                Wanted::Deltas
+            } else if recovery.loss(slot, &clock, regions).is_some() {
+                Wanted::Copy
+            } else {
+                Wanted::Nothing
+            };
+            if current.is_none_or(|current| current.link != link || current.wanted != wanted) {
+                *current = Some(Subscribed { link, serial, wanted });
+                added.push((slot, wanted, Report::new(&clock, self.peer)));
+            }
+        }
+        if added.is_empty() && removed.is_empty() {
+            return None;
+        }
+        self.serial = serial;
+        Some(Subscription { serial, added, removed: removed.into_iter().collect() })
+    }
+
+    /// Whether a batch with this serial number may change the slot.
+    pub fn accepts(&self, link: LinkId, serial: u64, slot: Slot) -> bool {
+        self.slots[slot.index()].is_some_and(|current| {
+            (current.link == link && current.serial <= serial)
+                || (current.link != link && planted(Plant::AcceptsOldLink))
+        })
+    }
+
+    /// Whether deltas of the slot have been requested.
+    pub fn is_streaming(&self, slot: Slot) -> bool {
+        self.slots[slot.index()].is_some_and(|current| current.wanted == Wanted::Deltas)
+    }
+
+    /// Call for each accepted delta. After one that was not applied, the link's later deltas and
+    /// heartbeats would claim writes that the slot lacks.
+    pub fn on_delta(&mut self, slot: Slot, is_applied: bool) {
+        match &mut self.slots[slot.index()] {
+            Some(current) if is_applied => current.wanted = Wanted::Deltas,
+            current => *current = None,
+        }
+    }
+
+    /// Handles the rest of a batch after its deltas. Returns a note to apply and log.
+    pub fn finish(
+        &mut self,
+        link: LinkId,
+        batch: &Batch,
+        owned: &SlotRanges,
+        metadata: &Metadata,
+    ) -> Option<Note> {
+        for slot in &batch.rejected {
+            if self.accepts(link, batch.serial, *slot) {
+                self.slots[slot.index()] = None;
+            }
+        }
+        let mut accepted = ProgressGroups::default();
+        for (progress, slots) in &batch.heartbeats {
+            for slot in slots.intersection(owned).slots() {
+                let is_confirmed = metadata.read(slot, |state| state.clock.is_confirmed());
+                if self.accepts(link, batch.serial, slot) && is_confirmed == Some(true) {
+                    accepted.insert(slot, progress);
+                }
+            }
+        }
+        Some(accepted.take()).filter(|groups| !groups.is_empty()).map(Note::Advance)
+    }
+
+    /// Accepts nothing more from a link. A region may stop counting another only after all of its
+    /// links to it are closed (rule 14).
+    pub fn close(&mut self, link: LinkId) {
+        if !planted(Plant::AcceptsRemovedRegion) {
+            for current in &mut self.slots {
+                current.take_if(|current| current.link == link);
+            }
+        }
+    }
+}
+
+impl Metadata {
+    /// Works out what a delta changes, with its slot locked. The caller applies the edits and the
+    /// notes together. Returns `None` if the delta does not fit the slot's state.
+    ///
+    /// # Errors
+    ///
+    /// If the delta is damaged. The edits so far must then be discarded.
+    pub fn merge(
+        &self,
+        delta: &Delta,
+        store: &dyn Store,
+        recovery: &Recovery,
+        regions: &RegionSet,
+        now: Timestamp,
+        emit: &mut dyn FnMut(Edit),
+    ) -> Result<Option<Merged>, Error> {
+        let merge = |state: &SlotState| match &delta.extent {
+            Extent::Since(since) => state.merge(delta, since, store, now, emit),
+            Extent::Copy(progress) => match recovery.loss(delta.slot, &state.clock, regions) {
+                Some(loss) => state.rebase(delta, progress, &loss, store, now, emit),
+                None => Ok(None),
+            },
+        };
+        self.read(delta.slot, merge).unwrap_or(Ok(None))
+    }
+}

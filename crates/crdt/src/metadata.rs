@@ -1,0 +1,299 @@
+//! The metadata of a node's slots.
+//!
+//! Each slot's has its own mutex. Whatever reads or changes values also needs the slot's lock in
+//! the keyspace. Heartbeats and garbage collection do not, so a busy slot cannot delay them.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicIsize, AtomicU32, Ordering};
+
+use parking_lot::Mutex;
+use slotward_topology::SlotRanges;
+use slotward_types::Slot;
+
+use crate::clock::{Clock, RegionSet, Timestamp};
+use crate::note::{Note, ProgressGroups};
+use crate::recovery::Recovery;
+use crate::store::{KeyName, Store};
+use crate::table::{EMPTY, Record, Table};
+use crate::write::Change;
+
+/// One slot's metadata.
+#[derive(Debug, Clone)]
+pub struct SlotState {
+    /// What the slot knows about each region.
+    pub clock: Clock,
+    /// Shared with snapshots, and copied if it changes before they have written it.
+    table: Option<Arc<Table>>,
+}
+
+impl SlotState {
+    pub(crate) fn table(&self) -> &Table {
+        self.table.as_deref().unwrap_or(&EMPTY)
+    }
+
+    fn edit_table(&mut self, edit: impl FnOnce(&mut Table)) {
+        edit(Arc::make_mut(self.table.get_or_insert_default()));
+        self.table.take_if(|table| table.is_empty());
+    }
+
+    pub(crate) fn insert(&mut self, records: &[Record]) {
+        self.edit_table(|table| records.iter().for_each(|record| table.insert(record.clone())));
+    }
+
+    fn collect(&mut self, limit: usize) -> usize {
+        // A table that a snapshot still needs would have to be copied.
+        let Some(table) = self.table.as_ref().filter(|table| Arc::strong_count(table) == 1) else {
+            return 0;
+        };
+        let stable = self.clock.progress.stable;
+        let garbage = table.garbage(&self.clock.vector, stable, limit);
+        self.edit_table(|table| garbage.iter().for_each(|record| table.collect(record, stable)));
+        garbage.len()
+    }
+
+    /// Whether the key has changed recently.
+    pub fn has_records(&self, key: &KeyName) -> bool {
+        let (head, mut members) = self.table().key(key);
+        head != Default::default() || members.next().is_some()
+    }
+
+    /// Whether an increment counts as part of a run that was last extended after `after`.
+    #[cfg(feature = "plants")]
+    pub fn is_in_run(
+        &self,
+        key: &KeyName,
+        name: &crate::Name,
+        version: crate::Version,
+        after: Timestamp,
+    ) -> bool {
+        let element = match name.kind {
+            crate::Kind::String => self.table().key(key).0.string,
+            _ => self.table().member(key, name),
+        };
+        let mut runs = element.runs.iter().filter(|run| run.first.region == version.region);
+        runs.any(|run| run.first <= version && version.time <= run.last && run.last > after)
+    }
+}
+
+/// The metadata of all slots.
+#[derive(Debug)]
+pub struct Metadata {
+    slots: Box<[Mutex<Option<SlotState>>]>,
+    /// Changes with a slot's vector, so that senders find the changed slots without locking.
+    revisions: Box<[AtomicU32]>,
+    bytes: AtomicIsize,
+    open_slots: AtomicIsize,
+}
+
+impl Default for Metadata {
+    fn default() -> Metadata {
+        Metadata::new(Slot::COUNT.into())
+    }
+}
+
+impl Metadata {
+    /// Room for the first `slots` slots, none of which has metadata yet.
+    pub fn new(slots: usize) -> Metadata {
+        Metadata {
+            slots: (0..slots).map(|_| Mutex::default()).collect(),
+            revisions: (0..slots).map(|_| AtomicU32::default()).collect(),
+            bytes: AtomicIsize::new(0),
+            open_slots: AtomicIsize::new(0),
+        }
+    }
+
+    pub(crate) fn slot_count(&self) -> usize {
+        self.slots.len()
+    }
+
+    /// Whether no slot has metadata.
+    pub fn is_empty(&self) -> bool {
+        self.open_slots.load(Ordering::Relaxed) == 0
+    }
+
+    /// An estimate of the memory that records use.
+    pub fn bytes(&self) -> u64 {
+        self.bytes.load(Ordering::Relaxed).max(0) as u64
+    }
+
+    pub(crate) fn revision(&self, slot: Slot) -> u32 {
+        self.revisions[slot.index()].load(Ordering::Relaxed)
+    }
+
+    /// Call with the slot's mutex held, which makes an atomic addition unnecessary.
+    fn bump_revision(&self, slot: Slot) {
+        self.revisions[slot.index()].store(self.revision(slot).wrapping_add(1), Ordering::Relaxed);
+    }
+
+    /// Calls `read` if the slot has metadata.
+    pub fn read<R>(&self, slot: Slot, read: impl FnOnce(&SlotState) -> R) -> Option<R> {
+        self.slots[slot.index()].lock().as_ref().map(read)
+    }
+
+    /// The slot's clock, if it has metadata.
+    pub fn clock(&self, slot: Slot) -> Option<Clock> {
+        self.read(slot, |state| state.clock)
+    }
+
+    fn edit_clocks(&self, slots: &SlotRanges, mut edit: impl FnMut(Slot, &mut Clock)) {
+        for slot in slots.slots() {
+            if let Some(state) = &mut *self.slots[slot.index()].lock() {
+                edit(slot, &mut state.clock);
+            }
+        }
+    }
+
+    fn edit<R>(&self, slot: Slot, edit: impl FnOnce(&mut SlotState) -> R) -> Option<R> {
+        let mut state = self.slots[slot.index()].lock();
+        let state = state.as_mut()?;
+        let before = state.table().bytes();
+        let result = edit(state);
+        let growth = state.table().bytes() as isize - before as isize;
+        if growth != 0 {
+            self.bytes.fetch_add(growth, Ordering::Relaxed);
+        }
+        Some(result)
+    }
+
+    fn replace(&self, slot: Slot, new: Option<SlotState>) -> Option<SlotState> {
+        let bytes =
+            |state: &Option<SlotState>| state.as_ref().map_or(0, |it| it.table().bytes() as isize);
+        let mut state = self.slots[slot.index()].lock();
+        self.bytes.fetch_add(bytes(&new) - bytes(&state), Ordering::Relaxed);
+        let opened = isize::from(new.is_some()) - isize::from(state.is_some());
+        self.open_slots.fetch_add(opened, Ordering::Relaxed);
+        self.bump_revision(slot);
+        std::mem::replace(&mut state, new)
+    }
+
+    /// Exchanges the contents with those of `other`, as when a snapshot was loaded.
+    pub fn swap(&self, other: &Metadata) {
+        for slot in Slot::all().take(self.slots.len()) {
+            other.replace(slot, self.replace(slot, other.replace(slot, None)));
+        }
+    }
+
+    /// Records changes to a slot that `store` already has, and returns the notes to log with them.
+    /// Returns `None` if the slot must be [opened](Note::Open) first.
+    pub fn write<'a>(
+        &self,
+        slot: Slot,
+        store: &dyn Store,
+        changes: impl IntoIterator<Item = (&'a KeyName, &'a Change)>,
+        now: Timestamp,
+    ) -> Option<Vec<Note>> {
+        self.edit(slot, |state| {
+            let mut records = Vec::new();
+            for (key, change) in changes {
+                state.write(store, key, change, now, &mut records);
+            }
+            self.bump_revision(slot);
+            Note::updates(slot, &state.clock, records)
+        })
+    }
+
+    /// Confirms the slots that are intact, and advances those that are confirmed. Returns the
+    /// notes to log, which have already taken effect.
+    pub fn heartbeat(
+        &self,
+        slots: &SlotRanges,
+        regions: &RegionSet,
+        recovery: &mut Recovery,
+        now: Timestamp,
+    ) -> Vec<Note> {
+        let mut confirmed = Vec::new();
+        let mut advanced = ProgressGroups::default();
+        // Adjacent slots usually have the same progress, before and after.
+        let mut last = None;
+        self.edit_clocks(slots, |slot, clock| {
+            if recovery.is_intact(slot, clock, regions) {
+                clock.resumed = None;
+                confirmed.push(slot);
+            }
+            if !clock.is_confirmed() {
+                return;
+            }
+            recovery.forget(slot);
+            match &last {
+                Some((before, after)) if *before == clock.progress => clock.progress = *after,
+                _ => {
+                    let before = clock.progress;
+                    clock.progress.heartbeat(clock.identity.region, regions, now);
+                    last = Some((before, clock.progress));
+                }
+            }
+            advanced.insert(slot, &clock.progress);
+        });
+        let mut notes = Vec::new();
+        if !confirmed.is_empty() {
+            notes.push(Note::Confirm(confirmed.into_iter().collect()));
+        }
+        notes.extend(Some(advanced.take()).filter(|groups| !groups.is_empty()).map(Note::Advance));
+        notes
+    }
+
+    /// Drops the stable metadata of up to `limit` records, and returns their number.
+    pub fn collect(&self, slot: Slot, limit: usize) -> usize {
+        self.edit(slot, |state| state.collect(limit)).unwrap_or(0)
+    }
+
+    /// Makes a note take effect.
+    pub fn apply(&self, note: &Note) {
+        match note {
+            Note::Update { slot, vector, stable, records } => {
+                self.edit(*slot, |state| {
+                    state.clock.vector.merge(vector);
+                    state.clock.progress.stable = state.clock.progress.stable.max(*stable);
+                    state.insert(records);
+                    // This bounds the memory while a long log is replayed.
+                    state.collect(2 * records.len());
+                    self.bump_revision(*slot);
+                });
+            }
+            Note::Advance(groups) => {
+                for (progress, slots) in groups {
+                    self.edit_clocks(slots, |_, clock| clock.progress.merge(progress));
+                }
+            }
+            Note::Open(slots, identity, now) => {
+                for slot in slots.slots() {
+                    if self.clock(slot).is_none_or(|clock| clock.identity != *identity) {
+                        let clock = Clock::blank(*identity, *now);
+                        self.replace(slot, Some(SlotState { clock, table: None }));
+                    }
+                }
+            }
+            Note::Resume(slots, now) => self.edit_clocks(slots, |_, clock| clock.resume(*now)),
+            Note::Confirm(slots) => self.edit_clocks(slots, |_, clock| clock.resumed = None),
+            Note::Load(slot, clock) => {
+                self.replace(*slot, Some(SlotState { clock: **clock, table: None }));
+            }
+            Note::Forget(slots) => {
+                for slot in slots.slots() {
+                    self.replace(slot, None);
+                }
+            }
+        }
+    }
+
+    /// Captures these slots without copying their records. No write may be in progress.
+    pub fn snapshot(&self, slots: &SlotRanges) -> Snapshot {
+        let capture = |slot| self.read(slot, |state| (slot, state.clone()));
+        Snapshot(slots.slots().filter_map(capture).collect())
+    }
+}
+
+/// The metadata of some slots at a point in time.
+#[derive(Debug, Default)]
+pub struct Snapshot(Vec<(Slot, SlotState)>);
+
+impl Snapshot {
+    /// The notes that restore it.
+    pub fn into_notes(self) -> impl Iterator<Item = Note> {
+        self.0.into_iter().flat_map(|(slot, SlotState { clock, table })| {
+            let updates =
+                table.map(|it| Note::updates(slot, &clock, it.records().cloned().collect()));
+            [Note::Load(slot, Box::new(clock))].into_iter().chain(updates.into_iter().flatten())
+        })
+    }
+}

@@ -1,0 +1,136 @@
+//! Notes: changes of the metadata, as they appear in the replication log and in snapshots.
+//!
+//! A note carries results, so replicas repeat no decision. It shares a transaction with the
+//! commands that change the values.
+
+use serde::{Deserialize, Serialize};
+use slotward_topology::SlotRanges;
+use slotward_types::Slot;
+
+use crate::clock::{Clock, Identity, Progress, Timestamp, Vector};
+use crate::plant::{Plant, planted};
+use crate::table::Record;
+use crate::{Error, encode};
+
+/// The start of an encoded note. The format's version follows.
+pub const NOTE_PREFIX: &[u8] = b"crdt";
+const FORMAT_VERSION: u8 = 1;
+/// The size at which the records of an update continue in another note.
+const NOTE_BYTES: usize = 256 << 10;
+
+/// A change of the metadata.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub enum Note {
+    /// A write or a merge.
+    Update {
+        /// The slot of all records.
+        slot: Slot,
+        /// The slot's vector afterwards.
+        vector: Vector,
+        /// The timestamp up to which the records may have been collected.
+        stable: Timestamp,
+        /// Each replaces the record at its address.
+        records: Vec<Record>,
+    },
+    /// Heartbeats of this region or another. They only raise timestamps, so their order relative
+    /// to updates does not matter.
+    Advance(Vec<(Progress, SlotRanges)>),
+    /// Slots without metadata of this group start blank, at this time.
+    Open(SlotRanges, Identity, Timestamp),
+    /// A new master has taken over, at this time.
+    Resume(SlotRanges, Timestamp),
+    /// The other regions have confirmed that these slots lack nothing.
+    Confirm(SlotRanges),
+    /// Replaces a slot's metadata. Its records follow in updates.
+    Load(Slot, Box<Clock>),
+    /// The slots have moved away, or the region has left its group.
+    Forget(SlotRanges),
+}
+
+impl Note {
+    /// At least one update, and more if the records are large.
+    pub(crate) fn updates(slot: Slot, clock: &Clock, records: Vec<Record>) -> Vec<Note> {
+        let stable = clock.progress.stable;
+        let update = |records| Note::Update { slot, vector: clock.vector, stable, records };
+        let count = records.iter().map(Record::len).sum::<usize>().div_ceil(NOTE_BYTES);
+        if count <= 1 {
+            return vec![update(records)];
+        }
+        records.chunks(records.len().div_ceil(count)).map(|part| update(part.to_vec())).collect()
+    }
+
+    /// The bytes for the log or a snapshot.
+    pub fn encode(&self) -> Vec<u8> {
+        const USUAL_BYTES_MAX: usize = 224;
+        let mut bytes = Vec::with_capacity(USUAL_BYTES_MAX);
+        bytes.extend_from_slice(NOTE_PREFIX);
+        encode(&(FORMAT_VERSION, self), &mut bytes);
+        bytes
+    }
+
+    /// The inverse of [`Note::encode`].
+    ///
+    /// # Errors
+    ///
+    /// If the bytes are damaged, or of an unknown version.
+    pub fn decode(bytes: &[u8]) -> Result<Note, Error> {
+        match bytes.strip_prefix(NOTE_PREFIX) {
+            Some([FORMAT_VERSION, rest @ ..]) => Ok(postcard::from_bytes(rest)?),
+            Some([version, ..]) => Err(Error::Damaged(format!("unknown format version {version}"))),
+            _ => Err(Error::Damaged("invalid note".to_owned())),
+        }
+    }
+
+    /// The part of the note that the target of a slot move needs. That includes heartbeats: the
+    /// target must keep their promise, even if its clock is slower (rule 18).
+    pub fn for_move(mut self, moving: &SlotRanges) -> Option<Note> {
+        let restrict = |slots: &mut SlotRanges| {
+            *slots = slots.intersection(moving);
+            !slots.is_empty()
+        };
+        let is_needed = match &mut self {
+            Note::Update { slot, .. } | Note::Load(slot, _) => moving.contains(*slot),
+            Note::Advance(groups) => {
+                groups.retain_mut(|(_, slots)| restrict(slots));
+                !groups.is_empty() && !planted(Plant::MoveDropsHeartbeats)
+            }
+            Note::Open(slots, ..)
+            | Note::Resume(slots, _)
+            | Note::Confirm(slots)
+            | Note::Forget(slots) => restrict(slots),
+        };
+        is_needed.then_some(self)
+    }
+}
+
+/// Groups slots by their progress.
+#[derive(Debug, Default)]
+pub(crate) struct ProgressGroups {
+    groups: std::collections::BTreeMap<Progress, SlotRanges>,
+    /// Adjacent slots with the same progress, which are not in `groups` yet.
+    run: Option<(Progress, u16, u16)>,
+}
+
+impl ProgressGroups {
+    pub(crate) fn insert(&mut self, slot: Slot, progress: &Progress) {
+        match &mut self.run {
+            Some((same, _, last)) if *last + 1 == slot.get() && same == progress => *last += 1,
+            _ => {
+                self.end_run();
+                self.run = Some((*progress, slot.get(), slot.get()));
+            }
+        }
+    }
+
+    fn end_run(&mut self) {
+        if let Some((progress, first, last)) = self.run.take() {
+            let slots = self.groups.entry(progress).or_default();
+            slots.insert_range(first, last).expect("both ends are slots");
+        }
+    }
+
+    pub(crate) fn take(&mut self) -> Vec<(Progress, SlotRanges)> {
+        self.end_run();
+        std::mem::take(&mut self.groups).into_iter().collect()
+    }
+}

@@ -1,0 +1,176 @@
+//! Replaces a slot that has lost data with a copy, and repeats the local writes since the loss.
+//!
+//! Those writes cannot simply be merged: their versions claim to have seen the lost ones.
+
+use std::collections::BTreeMap;
+
+use crate::Error;
+use crate::amount::Amount;
+use crate::clock::{Progress, RegionId, Timestamp, Vector, Version};
+use crate::delta::{Delta, KeyState};
+use crate::draft::{Draft, Output};
+use crate::element::{Element, Run};
+use crate::merge::Merged;
+use crate::metadata::SlotState;
+use crate::note::Note;
+use crate::plant::{Plant, planted};
+use crate::recovery::Report;
+use crate::store::{Edit, KeyName, Kind, Name, Store};
+
+struct Rebase {
+    region: RegionId,
+    /// The copy has the region's writes up to here. Later ones are repeated (rule 17).
+    delivered: Timestamp,
+    /// The writes that a repeated removal applies to.
+    seen: Vector,
+}
+
+impl SlotState {
+    /// Returns `None` if the copy lacks writes that another region has (rule 13).
+    pub(crate) fn rebase(
+        &self,
+        copy: &Delta,
+        progress: &Progress,
+        loss: &Report,
+        store: &dyn Store,
+        now: Timestamp,
+        emit: &mut dyn FnMut(Edit),
+    ) -> Result<Option<Merged>, Error> {
+        let Some(resumed) = self.clock.resumed else { return Ok(None) };
+        let region = self.clock.identity.region;
+        let mut needed = self.clock.vector;
+        needed[region] = resumed.written;
+        for last in loss.vector.versions() {
+            // Of another region's writes, only those that this one had acknowledged are needed.
+            if last.region == region || progress.heard[last.region] < loss.received {
+                needed.insert(last);
+            }
+        }
+        if !copy.vector.includes(&needed) && !planted(Plant::CopiesFromAnyPeer) {
+            return Ok(None);
+        }
+
+        // A removal also applies to what the region had written or acknowledged before the loss.
+        // That did precede it, and other regions may by now have moved it into their base.
+        let mut seen = self.clock.vector;
+        for other in RegionId::all() {
+            seen.insert(Version { time: loss.received.max(copy.stable), region: other });
+        }
+        seen[region] = Timestamp(u64::MAX);
+        let delivered = if planted(Plant::DropsRecentWrites) {
+            Timestamp(u64::MAX)
+        } else if planted(Plant::RepeatsDeliveredWrites) {
+            resumed.written
+        } else {
+            copy.vector[region].min(self.clock.floor)
+        };
+        let rebase = Rebase { region, delivered, seen };
+
+        let mut clock = self.clock;
+        clock.floor = clock.next_version(loss.heard.max(copy.vector.latest())).time;
+        clock.vector = copy.vector;
+        clock.progress.merge(progress);
+        clock.resumed = None;
+
+        let mut out = Output::new(store, emit, clock.next_version(now));
+        out.keeps_records = false;
+        let mut local_keys = self.keys(copy.slot, store);
+        copy.for_each_key(|key, mut state| {
+            local_keys.remove(&key);
+            state.collect(clock.progress.stable);
+            rebase.key(self, key, state, &mut out);
+        })?;
+        for key in local_keys {
+            rebase.key(self, key, KeyState::default(), &mut out);
+        }
+        if out.has_written {
+            clock.vector.insert(out.version);
+        }
+        let mut notes = vec![Note::Load(copy.slot, Box::new(clock))];
+        notes.extend(Note::updates(copy.slot, &clock, out.records));
+        Ok(Some(Merged { notes, conflicts: out.conflicts }))
+    }
+}
+
+impl Rebase {
+    fn is_recent(&self, version: Version) -> bool {
+        version.region == self.region && version.time > self.delivered
+    }
+
+    /// Repeats the recent writes to a key on its `state` in the copy.
+    fn key(&self, slot: &SlotState, key: KeyName, mut state: KeyState, out: &mut Output<'_>) {
+        let store = out.store;
+        let (head, members) = slot.table().key(&key);
+        let mut local = BTreeMap::from_iter(members);
+        local.extend([(Name::STRING, head.string), (Name::EXPIRY, head.expiry)]);
+        local.retain(|_, element| element.changed[self.region] > self.delivered);
+        // Rule 10. If the other region has deleted the key, recent data keeps its local TTL.
+        let previous_expiry = if state.elements.values().any(Element::exists) {
+            state.expiry()
+        } else {
+            store.value(&key, &Name::EXPIRY)
+        };
+
+        if head.cleared[self.region] > self.delivered {
+            let version = out.new_write();
+            state.cleared.insert(version);
+            state.elements.retain(|_, element| !element.changed.is_empty());
+            for element in state.elements.values_mut() {
+                self.remove_seen(element, version);
+            }
+        }
+
+        for (name, mut local) in local {
+            let kind = name.kind;
+            local.fill(kind, store.value(&key, &name));
+
+            self.repeat(kind, local, state.elements.entry(name).or_default(), out);
+        }
+
+        let mut draft = Draft { key, state, untouched: None, skips_string: false };
+        draft.resolve_types(out);
+        draft.resolve_expiry(out, |_| previous_expiry);
+        draft.commit(out);
+    }
+
+    /// Removes the terms that the region had seen. Concurrent ones survive, as in a merge.
+    fn remove_seen(&self, element: &mut Element, version: Version) {
+        if planted(Plant::RemovesUnseenWrites) {
+            element.remove(version);
+        }
+        element.base = None;
+        element.assignment.take_if(|assignment| self.seen.covers(assignment.version));
+        element.runs.iter_mut().filter(|run| self.seen.covers(run.version())).for_each(Run::reset);
+        element.changed.insert(version);
+    }
+
+    /// Repeats the recent part of `local` on an element of the copy.
+    fn repeat(&self, kind: Kind, local: Element, element: &mut Element, out: &mut Output<'_>) {
+        let version = out.new_write();
+        element.changed.insert(version);
+        if local.removed_at > self.delivered {
+            self.remove_seen(element, version);
+            // The removal may have seen the start of a run that has grown since.
+            for run in element.runs.iter_mut().filter(|run| run.first.region != self.region) {
+                if let Some(seen) = local.runs.iter().find(|seen| seen.first == run.first) {
+                    run.merge(seen);
+                }
+            }
+        }
+        if let Some(mut own) = local.assignment.filter(|own| self.is_recent(own.version)) {
+            let rival = element.assignment.as_ref();
+            let differs = rival.is_some_and(|rival| rival.value != own.value);
+            out.conflicts += u64::from(differs && kind != Kind::Expiry);
+            // The original version decides, so that the later write still wins.
+            if rival.is_none_or(|rival| own.beats(rival, kind)) {
+                own.version = version;
+                element.assignment = Some(own);
+            }
+        }
+        let runs = local.runs.iter().filter(|run| self.is_recent(run.first) && run.is_live());
+        let total = runs.map(Run::amount).reduce(Amount::plus);
+        if let Some(total) = total.filter(|total| total.suits(kind)) {
+            element.runs.push(Run::new(kind, version, total));
+        }
+    }
+}

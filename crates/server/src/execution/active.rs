@@ -1,0 +1,67 @@
+//! The part of a command's execution that only an active region needs.
+
+use slotward_commands::{CmdError, CommandId, Expiration, Flags, KeyspaceStore, unmergeable_error};
+use slotward_keyspace::{Db, ExpiryPolicy, Locked};
+use slotward_replication::attachment_command;
+use slotward_resp::{Args, OwnedArgs};
+
+use crate::execution::execute::ExecutionContext;
+
+impl ExecutionContext<'_> {
+    /// Refuses a command that regions cannot merge, by name.
+    #[inline]
+    pub(super) fn check_mergeable(&self, id: CommandId, flags: Flags) -> Result<(), CmdError> {
+        if self.admission.records_changes && flags.contains(Flags::UNMERGEABLE) {
+            return Err(self.unmergeable(id));
+        }
+        Ok(())
+    }
+
+    #[cold]
+    fn unmergeable(&self, id: CommandId) -> CmdError {
+        let name = self.node.commands.registry().full_name(id);
+        unmergeable_error(&name.replace('|', " ").to_uppercase())
+    }
+
+    /// Updates the metadata after a write, and adds the notes to the commands to propagate.
+    #[inline(never)]
+    pub(super) fn record_changes(
+        &mut self,
+        argv: Args<'_>,
+        expired: &[Expiration],
+        locked: &mut Locked<'static>,
+    ) {
+        let node = self.node;
+        let changes = self.effects.elements.finish();
+        if changes.is_empty() && expired.is_empty() {
+            return;
+        }
+        // Even a write that has left all values as they were is logged. A note must not stand
+        // alone in a transaction, since slot moves go by the keys of commands.
+        if !changes.is_empty() && self.effects.rewritten().is_none_or(<[_]>::is_empty) {
+            let original = node.commands.with_original_name(argv);
+            self.effects.propagate(original.as_ref().map_or(argv, OwnedArgs::as_args).iter());
+        }
+        for expiration in expired.iter().filter(|expiration| expiration.field_count() == 0) {
+            for note in node.record_deletion(expiration.db, expiration.key()) {
+                self.effects.propagate(note.as_args().iter());
+            }
+        }
+        let now = self.admission.now;
+        let limits = &self.admission.live.data.limits;
+        let store = KeyspaceStore(Db::new(
+            node.keyspace,
+            locked,
+            self.conn.db,
+            now,
+            ExpiryPolicy::Ignore,
+            limits,
+        ));
+        for in_slot in changes.chunk_by(|change, next| change.slot == next.slot) {
+            let changes = in_slot.iter().map(|it| (&it.key, &it.change));
+            for note in node.record_changes(in_slot[0].slot, &store, changes, now) {
+                self.effects.propagate(attachment_command(&note.encode()));
+            }
+        }
+    }
+}

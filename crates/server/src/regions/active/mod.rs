@@ -1,0 +1,126 @@
+//! Active-active replication: sockets and timers around `slotward_crdt`.
+//!
+//! A master's tasks all run on the applier thread, which also drives slot moves. Between two
+//! awaits, no slot can therefore be handed off.
+//!
+//! Rule numbers refer to docs/internals/active-active.md.
+
+mod exchange;
+mod membership;
+mod merge;
+mod preflight;
+pub(super) mod protocol;
+mod session;
+mod source;
+mod status;
+mod subscriber;
+
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+pub(super) use exchange::connect;
+pub(crate) use membership::{committed, join, leave};
+use slotward_crdt::Metadata;
+use slotward_types::Slot;
+pub(super) use source::adopt_link;
+pub(super) use status::info;
+pub(crate) use status::{peer_status, region_status};
+use tokio::task::{JoinHandle, yield_now};
+use tokio::time::sleep;
+
+use self::protocol::ActiveRequest;
+use super::connection::Connection;
+use super::master::Master;
+use crate::execution::worker::Worker;
+use crate::node::Node;
+
+/// The interval of heartbeats, of changes to subscriptions and of garbage collection.
+const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(200);
+/// The number of records that are collected while a slot's writers wait, and between two yields.
+const RECORDS_PER_LOCK: usize = 128;
+const RECORDS_PER_YIELD: usize = 4096;
+
+/// Starts a master's session when it is due, and collects garbage in any role.
+pub(super) async fn supervise(worker: Rc<Worker>) {
+    let node = &worker.node;
+    let active = &node.regions.active;
+    let mut changed = node.regions.changed.subscribe();
+    let mut session = None::<JoinHandle<()>>;
+    loop {
+        let membership = active.membership();
+        if let Some(membership) = &membership
+            && session.as_ref().is_none_or(JoinHandle::is_finished)
+            && let Ok(master) = Master::new(node)
+        {
+            session = Some(session::start(&worker, master, membership));
+        }
+        super::run_if(node, || has_leftovers(node), || node.forget_other_groups()).await;
+        let metadata = active.used_metadata();
+        if let Some(metadata) = metadata.filter(|metadata| metadata.bytes() > 0) {
+            collect_garbage(metadata).await;
+        }
+        tokio::select! {
+            _ = changed.changed() => {}
+            () = sleep(HEARTBEAT_INTERVAL), if membership.is_some() || metadata.is_some() => {}
+        }
+    }
+}
+
+/// Whether this master has metadata without being a member, as after `leave` or a restore.
+fn has_leftovers(node: &Arc<Node>) -> bool {
+    let active = &node.regions.active;
+    if active.used_metadata().is_none() || active.membership().is_some() {
+        return false;
+    }
+    let role = node.role.load();
+    if role.is_managed() {
+        return Master::new(node).is_ok_and(|master| master.may_append())
+            && committed(node).is_none();
+    }
+    role.is_master() && node.live.load().settings.replicaof.is_none()
+}
+
+async fn collect_garbage(metadata: &Metadata) {
+    let mut since_yield = 0;
+    for slot in Slot::all() {
+        loop {
+            let count = metadata.collect(slot, RECORDS_PER_LOCK);
+            since_yield += count;
+            if since_yield >= RECORDS_PER_YIELD {
+                since_yield = 0;
+                yield_now().await;
+            }
+            if count < RECORDS_PER_LOCK {
+                break;
+            }
+        }
+    }
+}
+
+/// Replies to a request on `region-port`.
+pub(super) async fn reply(
+    node: &Arc<Node>,
+    connection: &Connection,
+    request: ActiveRequest,
+) -> anyhow::Result<()> {
+    match request {
+        ActiveRequest::CheckNode { with_keys } => {
+            connection.reply(&preflight::check_node(node, with_keys).await?).await
+        }
+        ActiveRequest::CheckFounder => {
+            connection.reply(&preflight::check_region(node, true).await?).await
+        }
+        ActiveRequest::Admit(founder) => {
+            connection.reply(&membership::admit(node, &founder).await?).await
+        }
+        ActiveRequest::Remove(leaver) => {
+            connection.reply(&membership::remove(node, &leaver).await?).await
+        }
+        ActiveRequest::Exchange { from, address } => {
+            connection.reply(&exchange::reply(node, &from, address).await?).await
+        }
+        ActiveRequest::NodeStatus => connection.reply(&status::node_status(node)).await,
+        ActiveRequest::RegionStatus => connection.reply(&region_status(node).await).await,
+    }
+}

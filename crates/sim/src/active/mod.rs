@@ -1,0 +1,288 @@
+//! Active-active replication of one slot in two or three regions.
+//!
+//! Regions join a founder that has data, and write from their first moment. Links stall and break,
+//! masters fail over, slots move, shards restart from old files or none, clocks are wrong, and a
+//! region is removed. Each merge is compared with the specification. At the end, all regions must
+//! have identical data and no records.
+
+mod clients;
+mod data;
+mod links;
+mod shard;
+mod spec;
+
+use slotward_crdt::{CLOCK_SKEW_MS_MAX, RegionId, Timestamp};
+use slotward_types::UnixMillis;
+
+use self::links::Link;
+use self::shard::{SLOT, Shard, slots};
+use self::spec::Write;
+use crate::Random;
+
+/// How far the clocks of healthy nodes differ, in milliseconds.
+const SKEW_MAX: u64 = 120;
+/// The error of a wrong clock.
+const WRONG_CLOCK_MS: i64 = 20 * CLOCK_SKEW_MS_MAX;
+/// The steps without faults in which the regions must converge.
+const QUIET_STEPS_MAX: u64 = 3000;
+
+/// What has happened in some runs.
+#[derive(Debug, Default)]
+pub struct Report {
+    commands: u64,
+    commands_in_recovery: u64,
+    merges: u64,
+    copies: u64,
+    failovers: u64,
+    moves: u64,
+    losses: u64,
+    removals: u64,
+}
+
+/// What a run consists of. Rates are per mille and step.
+struct Plan {
+    steps: u64,
+    /// Whether every key has a TTL, as with sessions or rate limiters.
+    always_ttl: bool,
+    commands: u64,
+    failovers: u64,
+    moves: u64,
+    losses: u64,
+    removals: u64,
+}
+
+struct World {
+    random: Random,
+    plan: Plan,
+    now: i64,
+    members: Vec<RegionId>,
+    shards: Vec<Shard>,
+    links: Vec<Link>,
+    /// Sources and targets between which nothing arrives.
+    cuts: Vec<(usize, usize)>,
+    wrong_clock: Option<usize>,
+    writes: Vec<Write>,
+}
+
+/// Runs one seed.
+///
+/// # Errors
+///
+/// The first violation.
+pub fn run(seed: u64, report: &mut Report) -> Result<(), String> {
+    World::new(seed).run(report).map_err(|violation| format!("seed {seed}: {violation}"))
+}
+
+impl World {
+    fn new(seed: u64) -> World {
+        let mut random = Random::new(seed);
+        let members: Vec<_> = RegionId::all().take(random.one_of(&[2, 3])).collect();
+        let plan = Plan {
+            steps: 200 + random.below(500),
+            always_ttl: random.chance(300),
+            commands: 30 + random.below(350),
+            failovers: random.one_of(&[0, 4, 15]),
+            moves: random.one_of(&[0, 0, 30]),
+            losses: random.one_of(&[0, 0, 6, 25]),
+            removals: random.one_of(&[0, 0, 5]),
+        };
+        World {
+            wrong_clock: (plan.losses == 0 && random.chance(30)).then_some(0),
+            random,
+            plan,
+            now: 1000,
+            shards: members.iter().map(|id| Shard::new(*id)).collect(),
+            members,
+            links: Vec::new(),
+            cuts: Vec::new(),
+            writes: Vec::new(),
+        }
+    }
+
+    fn time_in(&self, region: usize) -> UnixMillis {
+        let error = if self.wrong_clock == Some(region) { WRONG_CLOCK_MS } else { 0 };
+        UnixMillis(self.now + self.shards[region].skew + error)
+    }
+
+    fn any_member(&mut self) -> usize {
+        self.random.one_of(&self.members).index()
+    }
+
+    fn run(&mut self, report: &mut Report) -> Result<(), String> {
+        for _ in 0..self.random.below(8) {
+            self.run_command(RegionId::FOUNDER.index());
+        }
+        for region in 0..self.shards.len() {
+            self.change_master(region, self.shards[region].end());
+            self.shards[region].saved = self.shards[region].replicated;
+        }
+        for _ in 0..self.plan.steps {
+            let region = self.any_member();
+            if self.random.chance(self.plan.commands) {
+                report.commands += 1;
+                report.commands_in_recovery +=
+                    u64::from(!self.shards[region].clock().is_confirmed());
+                self.run_command(region);
+            }
+            self.step(true, report)?;
+            self.inject_fault(report);
+        }
+        self.cuts.clear();
+        if self.wrong_clock.take().is_some() {
+            self.now += WRONG_CLOCK_MS;
+        }
+        for _ in 0..QUIET_STEPS_MAX {
+            self.step(false, report)?;
+            if self.is_settled() {
+                return self.check_converged();
+            }
+        }
+        Err("the regions never settle".to_owned())
+    }
+
+    fn step(&mut self, is_faulty: bool, report: &mut Report) -> Result<(), String> {
+        self.now += 1 + self.random.below(4) as i64;
+        let region = self.any_member();
+        let peer = self.any_member();
+        self.connect(region, peer);
+
+        let now = self.time_in(region);
+        let shard = &mut self.shards[region];
+        if self.random.chance(600) {
+            let notes = shard.metadata.heartbeat(
+                &slots(),
+                &self.members,
+                &mut shard.recovery,
+                Timestamp::at(now),
+            );
+            shard.append(notes);
+        }
+        shard.metadata.collect(SLOT, self.random.below(4) as usize);
+        if self.random.chance(300) {
+            shard.replicated = shard.end();
+        }
+        if self.random.chance(40) {
+            shard.saved = shard.replicated;
+        }
+        if shard.clock().vector.latest().millis().0 > now.0 + 2 * CLOCK_SKEW_MS_MAX {
+            return Err("a wrong clock has spread to another region".to_owned());
+        }
+        self.expire(region)?;
+        self.step_links(is_faulty, report)
+    }
+
+    fn change_master(&mut self, region: usize, len: usize) {
+        self.shards[region].skew = self.random.below(SKEW_MAX) as i64;
+        let now = Timestamp::at(self.time_in(region));
+        self.shards[region].change_master(len, now);
+    }
+
+    fn inject_fault(&mut self, report: &mut Report) {
+        let region = self.any_member();
+        if self.random.chance(15) {
+            self.cuts.clear();
+            for _ in 0..self.random.below(4) {
+                let cut = (self.any_member(), self.any_member());
+                self.cuts.push(cut);
+            }
+        }
+        let is_confirmed = |id: &RegionId| self.shards[id.index()].clock().is_confirmed();
+        let are_all_confirmed = self.members.iter().all(is_confirmed);
+        let shard = &mut self.shards[region];
+        if self.random.chance(self.plan.failovers) {
+            let extra = self.random.below((shard.end() - shard.replicated) as u64 + 1);
+            let len = shard.replicated + extra as usize;
+            self.change_master(region, len);
+            report.failovers += 1;
+        } else if self.random.chance(self.plan.moves) {
+            if shard.advance_move() {
+                shard.skew = self.random.below(SKEW_MAX) as i64;
+                report.moves += 1;
+            }
+        } else if self.random.chance(self.plan.losses) {
+            // Two regions may lose data at the same time. Of three, one does at a time.
+            if self.shards.len() == 2 || are_all_confirmed {
+                self.lose_data(region);
+                report.losses += 1;
+            }
+        } else if self.random.chance(self.plan.removals)
+            && self.members.len() > 2
+            && are_all_confirmed
+        {
+            self.remove(region);
+            report.removals += 1;
+        }
+    }
+
+    fn lose_data(&mut self, region: usize) {
+        if self.shards.len() > 2 {
+            self.shards.iter_mut().for_each(|shard| shard.replicated = shard.end());
+        }
+        // A restart takes longer than clocks differ.
+        self.now += SKEW_MAX as i64;
+        self.shards[region].has_lost_data = true;
+        let len = if self.random.chance(200) { 0 } else { self.shards[region].saved };
+        self.change_master(region, len);
+    }
+
+    fn remove(&mut self, region: usize) {
+        for link in self.links.iter().filter(|link| link.source == region) {
+            self.shards[link.target].receivers[region].close(link.id);
+        }
+        self.shards.iter_mut().for_each(|shard| shard.replicated = shard.end());
+        self.shards[region].epoch += 1;
+        self.members.retain(|id| id.index() != region);
+        self.plan.losses = 0;
+    }
+
+    fn member_shards(&self) -> impl Iterator<Item = &Shard> {
+        self.members.iter().map(|id| &self.shards[id.index()])
+    }
+
+    fn is_settled(&self) -> bool {
+        let vector = self.shards[self.members[0].index()].clock().vector;
+        self.member_shards().all(|shard| {
+            let clock = shard.clock();
+            clock.is_confirmed() && clock.vector == vector && shard.metadata.bytes() == 0
+        })
+    }
+
+    fn check_converged(&self) -> Result<(), String> {
+        let first = &self.shards[self.members[0].index()];
+        let mut all = spec::Knowledge::default();
+        for shard in self.member_shards() {
+            all.merge(&shard.knowledge);
+            if shard.data != first.data {
+                return Err("the regions have different data".to_owned());
+            }
+        }
+        all.check(&self.writes, &first.data)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use slotward_crdt::{Plant, plant};
+
+    use super::*;
+
+    #[test]
+    fn random_runs_converge_to_the_specification() {
+        let mut report = Report::default();
+        (0..300).try_for_each(|seed| run(seed, &mut report)).unwrap();
+        let Report { commands_in_recovery, copies, moves, losses, removals, .. } = report;
+        let counts = [commands_in_recovery, copies, moves, losses, removals];
+        assert!(counts.iter().all(|count| *count > 10), "{report:?}");
+    }
+
+    #[test]
+    fn every_planted_bug_is_found() {
+        for &bug in Plant::ALL {
+            plant(Some(bug));
+            let seed = (0..20_000).find(|seed| run(*seed, &mut Report::default()).is_err());
+            let seed = seed.unwrap_or_else(|| panic!("{bug:?} is not found"));
+            plant(None);
+            run(seed, &mut Report::default()).unwrap();
+        }
+    }
+}

@@ -1,0 +1,137 @@
+//! A region's shard for the simulated slot: its master, and the log that replicas and files have a
+//! prefix of.
+
+use std::rc::Rc;
+
+use slotward_crdt::{
+    Clock, Identity, Metadata, Note, Receiver, Recovery, RegionId, Timestamp, may_send,
+};
+use slotward_topology::SlotRanges;
+use slotward_types::{ReplOffset, Slot};
+
+use super::data::Data;
+use super::spec::Knowledge;
+
+pub(super) const SLOT: Slot = Slot::ZERO;
+
+pub(super) fn slots() -> SlotRanges {
+    SlotRanges::from_iter([SLOT])
+}
+
+/// A transaction's notes, and the data after it.
+struct Unit {
+    notes: Vec<Vec<u8>>,
+    data: Rc<Data>,
+    knowledge: Rc<Knowledge>,
+}
+
+pub(super) struct Shard {
+    pub(super) id: RegionId,
+    /// Changes with the master.
+    pub(super) epoch: u64,
+    /// How far the master's clock is ahead, in milliseconds.
+    pub(super) skew: i64,
+    pub(super) data: Rc<Data>,
+    pub(super) knowledge: Rc<Knowledge>,
+    pub(super) metadata: Metadata,
+    pub(super) recovery: Recovery,
+    /// By region.
+    pub(super) receivers: Vec<Receiver>,
+    log: Vec<Unit>,
+    /// The number of units that the in-sync set holds, and that are on disk.
+    pub(super) replicated: usize,
+    pub(super) saved: usize,
+    /// The notes that the target of a running move has received.
+    staged: Option<Vec<Note>>,
+    /// Whether the shard has ever lost data that it had sent or acknowledged.
+    pub(super) has_lost_data: bool,
+}
+
+impl Shard {
+    pub(super) fn new(id: RegionId) -> Shard {
+        Shard {
+            id,
+            epoch: 0,
+            skew: 0,
+            data: Rc::default(),
+            knowledge: Rc::default(),
+            metadata: Metadata::new(1),
+            recovery: Recovery::default(),
+            receivers: Vec::new(),
+            log: Vec::new(),
+            replicated: 0,
+            saved: 0,
+            staged: None,
+            has_lost_data: false,
+        }
+    }
+
+    pub(super) fn clock(&self) -> Clock {
+        self.metadata.clock(SLOT).expect("a master opens its slots")
+    }
+
+    pub(super) fn end(&self) -> usize {
+        self.log.len()
+    }
+
+    /// Logs notes that have taken effect, with the current data.
+    pub(super) fn append(&mut self, notes: Vec<Note>) {
+        self.log.push(Unit {
+            notes: notes.iter().map(Note::encode).collect(),
+            data: self.data.clone(),
+            knowledge: self.knowledge.clone(),
+        });
+        if let Some(staged) = &mut self.staged {
+            staged.extend(notes.into_iter().filter_map(|note| note.for_move(&slots())));
+        }
+    }
+
+    pub(super) fn apply(&mut self, notes: Vec<Note>) {
+        notes.iter().for_each(|note| self.metadata.apply(note));
+        self.append(notes);
+    }
+
+    /// Waits until a message that was built just now may leave.
+    pub(super) fn wait_replicated(&mut self) {
+        if !may_send(ReplOffset(self.end() as u64), ReplOffset(self.replicated as u64)) {
+            self.replicated = self.end();
+        }
+    }
+
+    /// Continues on a node that has the first `len` units.
+    pub(super) fn change_master(&mut self, len: usize, now: Timestamp) {
+        self.log.truncate(len);
+        self.data = self.log.last().map(|unit| unit.data.clone()).unwrap_or_default();
+        self.knowledge = self.log.last().map(|unit| unit.knowledge.clone()).unwrap_or_default();
+        self.start_epoch();
+        for note in self.log.iter().flat_map(|unit| &unit.notes) {
+            self.metadata.apply(&Note::decode(note).expect("the note was encoded here"));
+        }
+        self.replicated = len;
+        self.saved = self.saved.min(len);
+        let identity = Identity { group: 1, region: self.id };
+        self.apply(vec![Note::Resume(slots(), now), Note::Open(slots(), identity, now)]);
+    }
+
+    fn start_epoch(&mut self) {
+        self.epoch += 1;
+        self.staged = None;
+        self.metadata = Metadata::new(1);
+        self.recovery = Recovery::default();
+        self.receivers = RegionId::all().map(|peer| Receiver::new(peer, &self.metadata)).collect();
+    }
+
+    /// Begins a move to another shard, or commits the running one and returns `true`.
+    pub(super) fn advance_move(&mut self) -> bool {
+        let Some(staged) = self.staged.take() else {
+            self.staged = Some(self.metadata.snapshot(&slots()).into_notes().collect());
+            return false;
+        };
+        self.start_epoch();
+        self.log.clear();
+        self.apply(staged);
+        self.replicated = self.end();
+        self.saved = self.end();
+        true
+    }
+}

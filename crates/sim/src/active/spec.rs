@@ -1,0 +1,153 @@
+//! The specification: a write counts unless a removal has seen it.
+//!
+//! It uses no vectors and forgets nothing. Each node carries the set of writes that have reached
+//! it, and the set of those that were removed.
+
+use std::collections::BTreeMap;
+
+use slotward_crdt::{KeyName, Kind, Name, Precedence, Version};
+
+use super::data::{Data, decode};
+
+/// Scores are summed in another order here.
+const TOLERANCE: f64 = 1e-6;
+
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(super) enum Action {
+    Assign(f64, Precedence),
+    Add(f64),
+    Remove,
+}
+
+#[derive(Debug, Clone)]
+pub(super) struct Write {
+    pub(super) key: KeyName,
+    /// `None` for the deletion of the key.
+    pub(super) name: Option<Name>,
+    pub(super) action: Action,
+    pub(super) version: Version,
+}
+
+impl Write {
+    /// Whether this write removes `other`, if it has seen it.
+    pub(super) fn overwrites(&self, other: &Write) -> bool {
+        !matches!(self.action, Action::Add(_))
+            && self.key == other.key
+            && (self.name.is_none() || self.name == other.name)
+    }
+}
+
+/// A set of indexes into the run's writes.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub(super) struct WriteSet(Vec<u64>);
+
+impl WriteSet {
+    pub(super) fn contains(&self, id: usize) -> bool {
+        self.0.get(id / 64).is_some_and(|word| word >> (id % 64) & 1 == 1)
+    }
+
+    pub(super) fn insert(&mut self, id: usize) {
+        self.0.resize(self.0.len().max(id / 64 + 1), 0);
+        self.0[id / 64] |= 1 << (id % 64);
+    }
+
+    fn merge(&mut self, other: &WriteSet) {
+        self.0.resize(self.0.len().max(other.0.len()), 0);
+        self.0.iter_mut().zip(&other.0).for_each(|(own, other)| *own |= other);
+    }
+}
+
+/// What has reached a node.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Knowledge {
+    pub(super) known: WriteSet,
+    pub(super) removed: WriteSet,
+    /// The new versions of writes that were repeated on a copy.
+    pub(super) repeated: BTreeMap<usize, Version>,
+}
+
+impl Knowledge {
+    pub(super) fn merge(&mut self, other: &Knowledge) {
+        self.known.merge(&other.known);
+        self.removed.merge(&other.removed);
+        self.repeated.extend(&other.repeated);
+    }
+
+    pub(super) fn version(&self, writes: &[Write], id: usize) -> Version {
+        self.repeated.get(&id).copied().unwrap_or(writes[id].version)
+    }
+
+    /// The writes that count.
+    pub(super) fn live(&self, writes: &[Write]) -> Vec<usize> {
+        let counts = |id: &usize| self.known.contains(*id) && !self.removed.contains(*id);
+        (0..writes.len()).filter(counts).filter(|id| writes[*id].action != Action::Remove).collect()
+    }
+
+    pub(super) fn add(&mut self, writes: &mut Vec<Write>, write: Write) {
+        for id in self.live(writes) {
+            if write.overwrites(&writes[id]) {
+                self.removed.insert(id);
+            }
+        }
+        self.known.insert(writes.len());
+        writes.push(write);
+    }
+
+    /// Removes the losers among concurrent assignments and types, and TTLs without data.
+    pub(super) fn resolve(&mut self, writes: &[Write]) {
+        let kind = |id: usize| writes[id].name.as_ref().map(|name| name.kind);
+        let rank = |id: usize| {
+            let Action::Assign(value, precedence) = writes[id].action else { return None };
+            let by_value = match precedence {
+                _ if kind(id) == Some(Kind::Expiry) => value,
+                Precedence::Highest => value,
+                Precedence::Lowest => -value,
+                Precedence::Latest => 0.0,
+            };
+            Some((precedence, by_value, self.version(writes, id)))
+        };
+        let live = self.live(writes);
+        let loses = |&id: &usize| {
+            let mut same_key =
+                live.iter().copied().filter(|other| writes[*other].key == writes[id].key);
+            let best_kind = same_key.clone().filter_map(kind).max();
+            let has_wrong_kind = match kind(id) {
+                Some(Kind::Expiry) => best_kind == Some(Kind::Expiry),
+                own => own != best_kind,
+            };
+            let beats =
+                |other: usize| writes[other].name == writes[id].name && rank(other) > rank(id);
+            has_wrong_kind || (rank(id).is_some() && same_key.any(beats))
+        };
+        let losers: Vec<usize> = live.iter().copied().filter(loses).collect();
+        losers.into_iter().for_each(|id| self.removed.insert(id));
+    }
+
+    /// The expected elements. An expiry time that was removed explicitly is infinite.
+    pub(super) fn values(&self, writes: &[Write]) -> BTreeMap<(KeyName, Name), f64> {
+        let mut values = BTreeMap::new();
+        for Write { key, name, action, .. } in self.live(writes).into_iter().map(|id| &writes[id]) {
+            if let (Some(name), Action::Assign(value, _) | Action::Add(value)) = (name, action) {
+                *values.entry((key.clone(), name.clone())).or_default() += value;
+            }
+        }
+        values
+    }
+
+    pub(super) fn check(&self, writes: &[Write], data: &Data) -> Result<(), String> {
+        let mut expected = self.values(writes);
+        expected.retain(|_, value| value.is_finite());
+        for address @ (key, name) in expected.keys().chain(data.0.keys()) {
+            let wanted = expected.get(address);
+            let found = data.0.get(address).map(|value| decode(name.kind, value));
+            if !wanted.zip(found).is_some_and(|(wanted, found)| (wanted - found).abs() < TOLERANCE)
+            {
+                return Err(format!(
+                    "{name:?} in database {} is {found:?}, not {wanted:?}",
+                    key.db
+                ));
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,149 @@
+"""Failovers, slot moves, lost data, full memory, joining and leaving in active regions."""
+
+import shutil
+
+from support import shards
+from support.active import Load, active_regions, check_equal, drive, problems, settle
+from support.command_table import Client
+from support.harness import eventually
+from support.regions import disconnected, two_regions
+from support.resp import Error
+
+KEYS = [f"key:{number}" for number in range(60)]
+
+
+def increment(region, by):
+    drive(region, [("INCRBY", key, by) for key in KEYS])
+
+
+def totals(region):
+    return set(Client(region.masters()[0]).pipeline([("GET", key) for key in KEYS]))
+
+
+def test_failovers_and_moves_under_load_need_no_copy(folder):
+    with active_regions(folder, (2, 1), replicas=1, options=(*shards.DURABLE, "--io-threads", 3)) as (east, west):
+        with Load([east, west]).running() as load:
+            for is_cut in (False, True):
+                with disconnected(*[east, west] * is_cut):
+                    target = next(master for master in east.masters() if master is not east.owner("{b}"))
+                    east.run("reshard", "--to", target.address, "--ranges", "2000-6000")
+                    region = east if is_cut else west
+                    master = region.owner("{b}")
+                    master.kill()
+                    eventually(lambda: region.owner("{b}") is not master, "the failover")
+                    master.start()
+                    region.wait_healthy()
+        settle(east, west)
+        load.check(west)
+        assert not any(east.infos("slots_copied") + west.infos("slots_copied"))
+
+
+def test_lost_data_returns_and_writes_since_are_kept(folder):
+    with active_regions(folder) as (east, west):
+        node = east.nodes[0]
+        increment(east, 1)
+        east.call("SET", "deleted", 1)
+        settle(east, west)
+        with disconnected(east, west):
+            increment(east, 10)
+            node.call("SAVE")
+        increment(east, 100)
+        increment(west, 1000)
+        west.call("DEL", "deleted")
+        settle(east, west)
+
+        with disconnected(east, west):
+            node.kill()
+            node.start()
+            increment(east, 10_000)
+            increment(west, 100_000)
+            assert totals(east) == {b"10011"}
+        settle(east, west)
+        assert totals(east) == {b"111111"} and not east.call("EXISTS", "deleted")
+        # Slots that had not changed since the snapshot lost only heartbeats.
+        assert east.infos("slots_copied") == [len(KEYS) + 1]
+
+
+def test_unsent_writes_survive_in_every_kind_of_file(folder):
+    def restart(node):
+        assert node.stop() == 0
+        node.start()
+
+    def rewrite(node, preamble):
+        node.call("CONFIG", "SET", "aof-use-rdb-preamble", preamble)
+        node.call("BGREWRITEAOF")
+        eventually(lambda: not any(node.info("persistence")[f"aof_rewrite_{state}"]
+                                   for state in ("in_progress", "scheduled")), "the rewrite")
+
+    with active_regions(folder, (0, 0), options=("--appendonly", "yes")) as (east, west):
+        node = east.nodes[0]
+        with disconnected(east, west):
+            increment(west, 10)
+            for preamble in ("yes", "no"):
+                increment(east, 1)
+                rewrite(node, preamble)
+                increment(east, 1)
+                restart(node)
+        settle(east, west)
+        assert totals(west) == {b"14"} and east.infos("slots_copied") == [0]
+
+        # Without any file, the founder copies the other region instead of emptying it.
+        node.kill()
+        shutil.rmtree(node.folder / "appendonlydir")
+        node.start()
+        increment(east, 100)
+        settle(east, west)
+        assert totals(west) == {b"114"}
+
+
+def test_a_full_region_stops_merging_or_evicts(folder):
+    with active_regions(folder, (0, 0), options=("--repl-backlog-size", "64kb")) as (east, west):
+        node = west.nodes[0]
+        node.call("CONFIG", "SET", "maxmemory", node.info("memory")["used_memory"] + 4_000_000)
+        drive(east, [("SET", f"large:{number}", "x" * 20_000) for number in range(600)])
+        eventually(lambda: "raise maxmemory" in str(problems(west)), "stopped slots")
+        assert node.call("DBSIZE") < 600
+        node.call("CONFIG", "SET", "maxmemory-policy", "allkeys-lru")
+        settle(east, west)
+        assert 0 < east.nodes[0].call("DBSIZE") < 600 and not problems(west)
+
+
+def test_join_checks_first_and_leave_loses_nothing(folder):
+    with two_regions(folder, follow=False, options=("--appendonly", "yes")) as (east, west):
+        increment(east, 1)
+        east.call("RPUSH", "queue", 1)
+        west.call("RPUSH", "own", 1)
+        assert '"queue"' in west.refusal("join", "--peer", east.source, "--replace")
+        east.call("DEL", "queue")
+        assert "--replace" in west.refusal("join", "--peer", east.source)
+        assert "itself" in east.refusal("join", "--peer", east.source)
+        east.nodes[0].call("SAVE")
+        files = [path for path in east.nodes[0].folder.rglob("*") if path.suffix in (".aof", ".rdb")]
+        assert files and not any(b"crdt" in path.read_bytes() for path in files)
+
+        # The nodes complete a join that the tool has only started, even across a restart.
+        west.run("join", "--peer", east.source, "--replace", "--no-wait")
+        with disconnected(east, west):
+            increment(west, 10)
+            assert west.nodes[0].stop() == 0
+            west.nodes[0].start()
+        settle(east, west)
+        assert totals(east) == {b"11"} and not west.call("EXISTS", "own") and shards.rollback_files(west.nodes[0])
+
+        # West can reach east, but east cannot fetch its last writes.
+        with disconnected(west):
+            increment(west, 100)
+            west.nodes[0].call("SLOTWARD", "LEAVEREGION")
+            eventually(lambda: west.infos("role") == ["leaving"], "writes to stop")
+            assert isinstance(west.call("SET", "late", 1), Error)
+        west.run("leave")
+        assert totals(east) == {b"111"}
+        check_equal(east, west)
+        for region in (east, west):
+            drive(region, [("RPUSH", "queue", 1), ("DEL", "queue")])
+
+        east.run("join", "--peer", west.source, "--replace")
+        with disconnected(east, west):
+            assert "--force" in west.refusal("leave")
+            west.run("leave", "--region", "east", "--force")
+        eventually(lambda: "leave --force" in str(problems(east)), "the advice")
