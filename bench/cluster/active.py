@@ -7,7 +7,7 @@ import statistics
 import subprocess
 import tempfile
 
-from bench.cluster.regions import ROUND_TRIP_MS, lag_p99_ms, workers_us
+from bench.cluster.regions import ROUND_TRIP_MS, lag_p99_ms
 from bench.node.cpu import cpu_us
 from support.active import active_regions, drive
 from support.harness import eventually
@@ -16,6 +16,13 @@ from support.wires import distant_sites
 
 REQUESTS = 600_000
 ELEMENTS = 500_000
+
+
+def workers_us(pid: int) -> float:
+    """The time of the one worker that serves clients. The next one sends and merges deltas."""
+    threads = pathlib.Path(f"/proc/{pid}/task").iterdir()
+    (worker,) = (thread for thread in threads if (thread / "comm").read_text().strip() == "worker-0")
+    return int((worker / "schedstat").read_text().split()[0]) / 1000
 
 
 def cost(region: Region, command: str) -> tuple[float, float]:

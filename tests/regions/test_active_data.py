@@ -19,6 +19,8 @@ SOON, LATER = 33177117420, 43177117420
 CONFLICTS = {
     "the later string wins": ("", "SET K east", "SET K west", "GET K", b"west"),
     "increments add up": ("SET K 10", "INCRBY K 5; DECR K", "INCREX K BYINT 7", "GET K", b"21"),
+    "INCREX is an increment": ("", "INCREX K BYINT 5", "INCREX K BYINT 7", "GET K", b"12"),
+    "huge numbers do not wrap": ("", "INCRBYFLOAT K 9e20", "INCRBYFLOAT K 9e20", "GET K", b"9" + b"0" * 20),
     "so do fractions": ("", "INCRBYFLOAT K 0.1", "INCRBYFLOAT K 0.2", "GET K", b"0.3"),
     "and fields": ("HSET K n 1", "HINCRBY K n 2", "HINCRBYFLOAT K n 0.5", "HGET K n", b"3.5"),
     "and scores": ("ZADD K 1 m", "ZINCRBY K 2 m", "ZADD K INCR 4 m", "ZSCORE K m", b"7"),
@@ -35,6 +37,9 @@ CONFLICTS = {
     "LT keeps the lower one": ("", "ZADD K LT 3 m", "ZADD K LT 9 m", "ZSCORE K m", b"3"),
     "the longer TTL wins": ("SET K v", f"EXPIREAT K {LATER}", f"EXPIREAT K {SOON}", "EXPIRETIME K", LATER),
     "PERSIST is the longest": (f"SET K v EXAT {SOON}", "PERSIST K", f"EXPIREAT K {LATER}", "TTL K", -1),
+    "expired data does not return": ("", "HSET K a 1; PEXPIRE K 1", "SET K live", "GET K", b"live"),
+    "nor take later data with it": ("", "HSET K a 1; PEXPIRE K 1", "HSET K b 2", "HKEYS K", [b"b"]),
+    "nor count in a new window": ("", "INCRBY K 100; PEXPIRE K 1", f"INCR K; EXPIREAT K {SOON}", "GET K", b"1"),
     "a hash beats a string": ("", "HSET K a 1", "SET K v", "HKEYS K", [b"a"]),
     "RENAME moves what it saw": ("SADD K a", "SADD K b", "RENAME K K2", "SDIFF K2 K", [b"a"]),
     "transactions and scripts": ("", "MULTI; INCR K; INCR K; EXEC", "EVAL \"redis.call('INCR','K')\" 0", "GET K", b"3"),
@@ -116,8 +121,13 @@ def test_no_other_way_leads_to_data_that_cannot_merge(regions, folder):
                     ("FT.ADD", "index", "refused", 1, "FIELDS", "a", 1)]:
         assert is_refusal(east.call(*command)), command
     plain.node.kill()
-    assert east.pipeline([("MULTI",), ("SET", "refused", 1), ("RPUSH", "list", 1), ("EXEC",)])[-1].startswith(b"EXECABORT")
+    replies = east.pipeline([("MULTI",), ("SET", "refused", 1), ("RPUSH", "list", 1), ("EXEC",)])
+    assert replies[-1].startswith(b"EXECABORT")
     assert east.pipeline([("EXISTS", "refused"), ("EXISTS", "numbers")]) == [0, 1]
+    target = [folder / "backup", "--cluster", east.node.address]
+    assert harness.run_binary("backup", *target)[0] == 0
+    for options in ([], ["--replace"]):
+        assert "cluster leave" in " ".join(harness.run_binary("restore", *target, *options)[2].split())
     for command in (["switch"], ["unfollow"], ["follow", "--source", regions[1].source]):
         assert "slotward cluster leave" in regions[0].refusal(*command)
 
@@ -134,6 +144,21 @@ def test_a_key_expires_only_if_no_region_has_extended_it(regions):
     eventually(lambda: west.check("DBSIZE") == len(west.check("KEYS", "*")), "the deletion")
 
 
+def test_watches_and_client_caches_notice_a_hidden_expiry(regions):
+    early, late, caching = (Client(regions[0].masters()[0]) for _ in range(3))
+    transaction = [("MULTI",), ("ECHO", "done"), ("EXEC",)]
+    caching.pipeline([("HELLO", 3), ("CLIENT", "TRACKING", "ON")])
+    with disconnected(*regions):
+        early.pipeline([("SET", "lock", 1, "PX", 1000), ("WATCH", "lock")])
+        caching.check("GET", "lock")
+        assert "invalidate" in str(caching.read())
+        eventually(lambda: not late.check("EXISTS", "lock"), "the TTL to end")
+        late.check("WATCH", "lock")
+        assert early.pipeline(transaction)[-1] != [b"done"]
+    eventually(lambda: late.check("DBSIZE") == len(late.check("KEYS", "*")), "the deletion")
+    assert late.pipeline(transaction)[-1] == [b"done"]
+
+
 def test_clients_and_indexes_see_merged_writes(regions):
     east, west = clients(regions)
     blocked = Client(west.node)
@@ -146,6 +171,19 @@ def test_clients_and_indexes_see_merged_writes(regions):
     assert not isinstance(west.pipeline([("MULTI",), ("PING",), ("EXEC",)])[-1], list)
     west.check("FT.DROPINDEX", "index", "DD")
     eventually(lambda: east.check("EXISTS", "queue", "document:1") == 0, "the pop and the deletion")
+
+
+def test_a_large_key_is_renamed_without_a_record_per_member(regions):
+    east, west = clients(regions)
+    east.check("EVAL", "for n = 1, 60000 do redis.call('HSET', KEYS[1], n, n) end", 1, "large")
+    settle(*regions)
+    with disconnected(*regions):
+        east.check("RENAME", "large", "renamed")
+        assert max(regions[0].infos("metadata_bytes")) < 100_000
+        east.check("HINCRBY", "renamed", 7, 10)
+        west.check("HINCRBY", "renamed", 7, 100)
+    settle(*regions)
+    assert west.pipeline([("HLEN", "renamed"), ("HGET", "renamed", 7), ("DEL", "renamed")]) == [60000, b"117", 1]
 
 
 def test_a_region_rounds_its_own_increments_like_one_server(regions):

@@ -100,6 +100,18 @@ def test_a_full_region_stops_merging_or_evicts(folder):
     with active_regions(folder, (0, 0), options=("--repl-backlog-size", "64kb")) as (east, west):
         node = west.nodes[0]
         node.call("CONFIG", "SET", "maxmemory", node.info("memory")["used_memory"] + 4_000_000)
+        # A full region still merges what frees its memory, and deletes what has expired.
+        large = [f"{{large}}{number}" for number in range(10)]
+        drive(east, [("MSET", *(word for key in large for word in (key, "x" * 800_000)))])
+        eventually(lambda: node.call("DBSIZE") == 10, "the large keys")
+        drive(east, [("SET", "{large}small", 1), ("DEL", *large)])
+        eventually(lambda: node.call("DBSIZE") == 1, "their deletion")
+        with disconnected(east, west):
+            drive(east, [("SET", "{large}new", "x" * 1000)])
+            drive(west, [("EVAL", "redis.call('SET', KEYS[1], string.rep('x', 8e6), 'PX', 1)", 1, large[0])])
+        east.nodes[0].call("DEBUG", "SET-ACTIVE-EXPIRE", 0)
+        eventually(lambda: node.call("EXISTS", "{large}new"), "the expired key to make room")
+
         drive(east, [("SET", f"large:{number}", "x" * 20_000) for number in range(600)])
         eventually(lambda: "raise maxmemory" in str(problems(west)), "stopped slots")
         assert node.call("DBSIZE") < 600

@@ -28,6 +28,25 @@ pub fn is_mergeable(value: ValueRef<'_>) -> bool {
 pub struct KeyspaceStore<'a>(pub Db<'a>);
 
 impl KeyspaceStore<'_> {
+    /// About how many bytes of names and values an edit adds, less those that it removes.
+    pub fn growth(&self, edit: &Edit) -> i64 {
+        let stored = self.entry(&edit.key).map(|entry| entry.value);
+        let old_size = |name: &Name| {
+            self.value(&edit.key, name).map_or(0, |old| 1 + name.member.len() + old.len())
+        };
+        let added: usize =
+            edit.set.iter().map(|(name, value)| 1 + name.member.len() + value.len()).sum();
+        let removed = match stored {
+            None => 0,
+            Some(value) if edit.deletes => 1 + value.content_bytes(),
+            Some(ValueRef::String(old)) if !edit.set.is_empty() => 1 + old.len(),
+            Some(_) => {
+                edit.set.iter().map(|(name, _)| name).chain(&edit.removed).map(old_size).sum()
+            }
+        };
+        added as i64 - removed as i64
+    }
+
     fn entry(&self, key: &KeyName) -> Option<EntryRef<'_>> {
         self.0.stored_in(DbIndex(key.db), &self.0.key(&key.name))
     }

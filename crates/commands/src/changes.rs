@@ -1,7 +1,7 @@
 //! What a call has done to elements, for active-active replication.
 //!
 //! The handler of a [mergeable](crate::Command::is_mergeable) command reports every change. It also
-//! reports an assignment of the value that was already there, since that outlives a concurrent
+//! reports a member or value that was assigned what it already had, since that outlives a concurrent
 //! removal. Without active regions, a report costs one branch.
 
 use slotward_crdt::{Change, KeyName, Kind, Name, Precedence};

@@ -5,6 +5,10 @@ use slotward_types::number::{Decimal, parse_integer};
 
 use crate::store::{Kind, decode_score, encode_score};
 
+/// The largest number, 10²⁰, that an increment may start from or produce. The concurrent ones of all
+/// regions then add up without an overflow.
+const FIXED_MAX: u128 = 10u128.pow(37);
+
 /// A sum of increments.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Amount {
@@ -54,6 +58,10 @@ impl Amount {
                 kind == Kind::SortedSet && rounded.is_finite() && error.is_finite()
             }
         }
+    }
+
+    pub(crate) fn is_countable(self) -> bool {
+        !matches!(self, Amount::Fixed(scaled) if scaled.unsigned_abs() > FIXED_MAX)
     }
 
     pub(crate) fn plus(self, other: Amount) -> Amount {

@@ -6,12 +6,12 @@ use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 use slotward_types::{Slot, slot_of};
 
-use crate::clock::{Progress, RegionId, Timestamp, Vector};
+use crate::clock::{Progress, RegionId, Timestamp, Vector, Version};
 use crate::element::Element;
 use crate::metadata::SlotState;
 use crate::plant::{Plant, planted};
+use crate::record::{Fill, Record};
 use crate::store::{KeyName, Kind, Name, Store};
-use crate::table::Record;
 use crate::{Error, encode};
 
 /// The size at which a chunk is complete.
@@ -39,23 +39,49 @@ pub(crate) enum Extent {
 
 #[derive(Serialize, Deserialize)]
 enum Item<K> {
-    /// Starts a key, and gives its deletions.
-    Key(K, Vector),
+    /// Starts a key, and gives its deletions and its number of elements.
+    Key(K, Vector, usize),
     Element(Name, Element),
+    /// The origin of the key's plain members. Without this item, they are stable.
+    Fill(Fill),
+    /// A member without a record, and its value.
+    Plain(Name, ByteBuf),
 }
 
 /// Some or all of a key's elements, with their values.
 #[derive(Default)]
 pub(crate) struct KeyState {
     pub(crate) cleared: Vector,
+    /// In a delta: the number of elements that the source has, without the expiry time.
+    pub(crate) len: usize,
     pub(crate) elements: BTreeMap<Name, Element>,
+    /// In a delta with the whole key: the members without a record.
+    pub(crate) plain: Vec<(Name, Vec<u8>)>,
+    pub(crate) fill: Option<Fill>,
 }
 
 impl KeyState {
     pub(crate) fn collect(&mut self, stable: Timestamp) {
         self.cleared.collect(stable);
+        self.fill.take_if(|fill| fill.version.time <= stable);
         for (name, element) in &mut self.elements {
             element.collect(name.kind, stable);
+        }
+    }
+
+    /// Turns the plain members into elements, so that they can be merged one by one.
+    pub(crate) fn expand(&mut self) {
+        let template = self.fill.take().map(Fill::element).unwrap_or_default();
+        for (name, value) in std::mem::take(&mut self.plain) {
+            let mut element = template.clone();
+            element.fill(name.kind, Some(value));
+            self.elements.insert(name, element);
+        }
+    }
+
+    pub(crate) fn remove_all(&mut self, version: Version) {
+        for element in self.elements.values_mut().filter(|element| element.exists()) {
+            element.remove(version);
         }
     }
 
@@ -82,6 +108,10 @@ impl Delta {
         encode(item, self.chunks.last_mut().expect("a chunk was added"));
     }
 
+    fn push_key(&mut self, store: &dyn Store, key: &KeyName, cleared: Vector) {
+        self.push(&Item::Key(key, cleared, store.shape(key).map_or(0, |(_, len)| len)));
+    }
+
     fn push_element(&mut self, store: &dyn Store, key: &KeyName, name: Name, mut element: Element) {
         element.fill(name.kind, store.value(key, &name));
         element.removed_at = Timestamp(0);
@@ -100,14 +130,20 @@ impl Delta {
                 let item: Item<KeyName>;
                 (item, rest) = postcard::take_from_bytes(rest)?;
                 match (item, &mut current) {
-                    (Item::Key(key, cleared), _) if slot_of(&key.name) == self.slot => {
-                        let state = KeyState { cleared, elements: BTreeMap::new() };
+                    (Item::Key(key, cleared, len), _) if slot_of(&key.name) == self.slot => {
+                        let state = KeyState { cleared, len, ..KeyState::default() };
                         if let Some((key, state)) = current.replace((key, state)) {
                             visit(key, state);
                         }
                     }
                     (Item::Element(name, element), Some((_, state))) if element.is_valid(&name) => {
                         state.elements.insert(name, element);
+                    }
+                    (Item::Fill(fill), Some((_, state))) => state.fill = Some(fill),
+                    (Item::Plain(name, value), Some((_, state)))
+                        if name.kind > Kind::String && name.accepts(&value) =>
+                    {
+                        state.plain.push((name, value.into_vec()));
                     }
                     _ => {
                         return Err(Error::Damaged(format!("invalid delta of slot {}", self.slot)));
@@ -139,24 +175,43 @@ impl SlotState {
         let changed = self.table().changed_since(&since, &self.clock.vector);
         for records in changed.chunk_by(|record, next| record.has_same_key(next)) {
             let key = records[0].key();
-            let (head, all_members) = self.table().key(&key);
-            // The receiver takes an element that is missing after a deletion for deleted. What has
-            // survived a deletion that is not stable is not stable either, and so has a record.
-            let is_whole = !since.includes(&head.cleared);
-            delta.push(&Item::Key(&key, if is_whole { head.cleared } else { Vector::default() }));
+            let (head, _) = self.table().key(&key);
+            // The receiver takes an element that is missing after a deletion for deleted.
+            if !since.includes(&head.cleared) {
+                self.push_whole_key(&mut delta, store, &key);
+                continue;
+            }
+            delta.push_key(store, &key, Vector::default());
             // Rule 10 needs the expiry time, whether or not it has changed.
             delta.push_element(store, &key, Name::EXPIRY, head.expiry);
-            if is_whole || !since.includes(&head.string.changed) {
+            if !since.includes(&head.string.changed) {
                 delta.push_element(store, &key, Name::STRING, head.string);
             }
-            let push = |(name, element)| delta.push_element(store, &key, name, element);
-            if is_whole {
-                all_members.for_each(push);
-            } else {
-                records.iter().filter_map(|record| record.member()).for_each(push);
+            for (name, element) in records.iter().filter_map(|record| record.member()) {
+                delta.push_element(store, &key, name, element);
             }
         }
         delta
+    }
+
+    fn push_whole_key(&self, delta: &mut Delta, store: &dyn Store, key: &KeyName) {
+        let (head, members) = self.table().key(key);
+        let members = BTreeMap::from_iter(members);
+        delta.push_key(store, key, head.cleared);
+        delta.push_element(store, key, Name::EXPIRY, head.expiry);
+        delta.push_element(store, key, Name::STRING, head.string);
+        if let Some(fill) = head.fill {
+            delta.push(&Item::Fill(fill));
+        }
+        store.for_each_name(key, &mut |name| {
+            if name.kind != Kind::String && !members.contains_key(&name) {
+                let value = store.value(key, &name).unwrap_or_default();
+                delta.push(&Item::Plain(name, value.into()));
+            }
+        });
+        for (name, element) in members {
+            delta.push_element(store, key, name, element);
+        }
     }
 
     /// The keys that have a value or a record.
@@ -173,19 +228,7 @@ impl SlotState {
             if matches!(store.shape(&key), Some((Kind::Unsupported, _))) {
                 return Err(Error::Unsupported(key));
             }
-            let (head, members) = self.table().key(&key);
-            let members = BTreeMap::from_iter(members);
-            copy.push(&Item::Key(&key, head.cleared));
-            copy.push_element(store, &key, Name::EXPIRY, head.expiry);
-            copy.push_element(store, &key, Name::STRING, head.string);
-            store.for_each_name(&key, &mut |name| {
-                if name.kind != Kind::String && !members.contains_key(&name) {
-                    copy.push_element(store, &key, name, Element::default());
-                }
-            });
-            for (name, element) in members {
-                copy.push_element(store, &key, name, element);
-            }
+            self.push_whole_key(&mut copy, store, &key);
         }
         Ok(copy)
     }

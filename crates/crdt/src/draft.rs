@@ -4,8 +4,8 @@ use crate::clock::Version;
 use crate::delta::KeyState;
 use crate::element::Precedence;
 use crate::plant::{Plant, planted};
+use crate::record::{Head, Record};
 use crate::store::{Edit, KeyName, Kind, Name, Store, decode_expiry};
-use crate::table::{Head, Record};
 
 /// The results of merging a slot's keys.
 pub(crate) struct Output<'a> {
@@ -18,6 +18,7 @@ pub(crate) struct Output<'a> {
     pub(crate) version: Version,
     pub(crate) has_written: bool,
     pub(crate) conflicts: u64,
+    pub(crate) outlived: Vec<KeyName>,
 }
 
 impl<'a> Output<'a> {
@@ -34,6 +35,46 @@ impl<'a> Output<'a> {
             version,
             has_written: false,
             conflicts: 0,
+            outlived: Vec::new(),
+        }
+    }
+
+    /// Replaces a key with the whole state of a region that has seen all local changes to it. Nothing
+    /// can conflict then, and plain members need no elements.
+    pub(crate) fn adopt(&mut self, key: KeyName, state: KeyState) {
+        let store = self.store;
+        let expires_at = state.expiry().and_then(|at| decode_expiry(&at));
+        let mut head = Head { cleared: state.cleared, fill: state.fill, ..Head::default() };
+        let mut set = state.plain;
+        for (name, element) in state.elements {
+            if name.kind != Kind::Expiry {
+                set.extend(element.value(name.kind).map(|value| (name.clone(), value)));
+            }
+            match name.kind {
+                Kind::Expiry => head.expiry = element,
+                Kind::String => head.string = element,
+                _ => self.records.push(Record::of_member(&key, &name, element)),
+            }
+        }
+        if self.keeps_records || !head.changed().is_empty() {
+            self.records.push(Record::of_head(&key, head));
+        }
+
+        let stored_len = store.shape(&key).map_or(0, |(_, len)| len);
+        let is_unchanged = stored_len == set.len()
+            && set.iter().all(|(name, value)| store.value(&key, name).as_ref() == Some(value))
+            && expires_at == store.value(&key, &Name::EXPIRY).and_then(|at| decode_expiry(&at));
+        if !is_unchanged {
+            let deletes = stored_len > 0;
+            let changes_expiry = expires_at.is_some();
+            (self.emit)(Edit {
+                key,
+                deletes,
+                set,
+                removed: Vec::new(),
+                expires_at,
+                changes_expiry,
+            });
         }
     }
 
@@ -123,8 +164,11 @@ impl Draft {
         let changes_expiry = expires_at != stored(&Name::EXPIRY).and_then(|at| decode_expiry(&at));
         let mut set = Vec::new();
         let mut removed = Vec::new();
-        let mut head = Head { cleared: state.cleared, ..Head::default() };
-        for (name, element) in state.elements {
+        let mut head = Head { cleared: state.cleared, fill: state.fill, ..Head::default() };
+        for (name, mut element) in state.elements {
+            if let Some(fill) = state.fill.filter(|_| name.kind > Kind::String) {
+                element.changed.insert(fill.version);
+            }
             let value = is_data(&name).then(|| element.value(name.kind));
             match name.kind {
                 Kind::Expiry => head.expiry = element,
@@ -138,8 +182,7 @@ impl Draft {
                 None => {}
             }
         }
-        let changes = [head.cleared, head.string.changed, head.expiry.changed];
-        if out.keeps_records || changes.iter().any(|changed| !changed.is_empty()) {
+        if out.keeps_records || !head.changed().is_empty() {
             out.records.push(Record::of_head(&key, head));
         }
         if deletes || changes_expiry || !set.is_empty() || !removed.is_empty() {

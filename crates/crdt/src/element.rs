@@ -197,6 +197,15 @@ impl Element {
         self.sum(kind, |_| true)
     }
 
+    /// Whether every term was written after `time`, and is new to a region with this vector.
+    pub(crate) fn is_newer_than(&self, time: Timestamp, vector: &Vector) -> bool {
+        let is_newer = |version: Version| version.time > time && !vector.covers(version);
+        let start = |run: &Run| Version { time: run.first.time.max(run.reset_at), ..run.first };
+        self.base.is_none()
+            && self.assignment.iter().all(|assignment| is_newer(assignment.version))
+            && self.runs.iter().filter(|run| run.is_live()).map(start).all(is_newer)
+    }
+
     /// Whether both states have a term in common.
     pub(crate) fn shares_term(&self, other: &Element) -> bool {
         let is_shared = |(version, _)| other.terms().any(|(other, _)| other == version);
@@ -255,6 +264,9 @@ impl Element {
             None => Some(Amount::zero(kind)),
         };
         let Some((start, end)) = start.zip(Amount::parse(kind, new)) else { return false };
+        if !start.is_countable() || !end.is_countable() {
+            return false;
+        }
         run.total = run.reset.plus(end.minus(start));
         if !run.total.suits(kind) || Term::Added(run.amount()).add_to(kind, others) != new {
             return false;

@@ -24,6 +24,7 @@ mod metadata;
 mod note;
 mod plant;
 mod rebase;
+mod record;
 mod recovery;
 mod store;
 mod table;

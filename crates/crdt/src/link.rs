@@ -178,8 +178,12 @@ impl Sender {
         store: Option<&dyn Store>,
         with_heartbeat: bool,
     ) -> Result<Visit, Error> {
-        let visit =
-            metadata.read(slot, |state| self.visit_state(slot, state, store, with_heartbeat));
+        let visit_state = |state: &SlotState| self.visit_state(slot, state, store, with_heartbeat);
+        let visit = match store {
+            // Building a delta may take long, and heartbeats need the mutex.
+            Some(_) => metadata.read(slot, SlotState::clone).as_ref().map(visit_state),
+            None => metadata.read(slot, visit_state),
+        };
         visit.unwrap_or_else(|| {
             self.reject(slot);
             Ok(Visit::Done)
@@ -221,6 +225,11 @@ impl Sender {
             self.heartbeats.insert(slot, &clock.progress);
         }
         Ok(Visit::Done)
+    }
+
+    /// Whether the slot's next delta is a copy.
+    pub fn is_copy_due(&self, slot: Slot) -> bool {
+        self.slots[slot.index()].is_some_and(|served| served.wanted == Wanted::Copy)
     }
 
     /// The size of the deltas in the batch.
@@ -360,6 +369,9 @@ impl Metadata {
     /// Works out what a delta changes, with its slot locked. The caller applies the edits and the
     /// notes together. Returns `None` if the delta does not fit the slot's state.
     ///
+    /// A copy needs the slot's [`Recovery::loss`]. The slot must get no heartbeat until the notes are
+    /// applied, because the merge may write.
+    ///
     /// # Errors
     ///
     /// If the delta is damaged. The edits so far must then be discarded.
@@ -367,18 +379,17 @@ impl Metadata {
         &self,
         delta: &Delta,
         store: &dyn Store,
-        recovery: &Recovery,
-        regions: &RegionSet,
+        loss: Option<Report>,
         now: Timestamp,
         emit: &mut dyn FnMut(Edit),
     ) -> Result<Option<Merged>, Error> {
         let merge = |state: &SlotState| match &delta.extent {
             Extent::Since(since) => state.merge(delta, since, store, now, emit),
-            Extent::Copy(progress) => match recovery.loss(delta.slot, &state.clock, regions) {
+            Extent::Copy(progress) => match loss {
                 Some(loss) => state.rebase(delta, progress, &loss, store, now, emit),
                 None => Ok(None),
             },
         };
-        self.read(delta.slot, merge).unwrap_or(Ok(None))
+        self.read(delta.slot, SlotState::clone).as_ref().map_or(Ok(None), merge)
     }
 }

@@ -12,9 +12,10 @@ use slotward_types::Slot;
 
 use crate::clock::{Clock, RegionSet, Timestamp};
 use crate::note::{Note, ProgressGroups};
+use crate::record::{Head, Record};
 use crate::recovery::Recovery;
 use crate::store::{KeyName, Store};
-use crate::table::{EMPTY, Record, Table};
+use crate::table::{EMPTY, Table};
 use crate::write::Change;
 
 /// One slot's metadata.
@@ -29,6 +30,18 @@ pub struct SlotState {
 impl SlotState {
     pub(crate) fn table(&self) -> &Table {
         self.table.as_deref().unwrap_or(&EMPTY)
+    }
+
+    /// A key's head, without what has become stable.
+    pub(crate) fn head(&self, key: &KeyName) -> Head {
+        let (mut head, _) = self.table().key(key);
+        head.collect(self.clock.progress.stable);
+        head
+    }
+
+    /// The number of recently changed elements, which bounds the work for a delta.
+    pub fn changed_elements(&self) -> usize {
+        self.table().elements
     }
 
     fn edit_table(&mut self, edit: impl FnOnce(&mut Table)) {
@@ -68,7 +81,7 @@ impl SlotState {
     ) -> bool {
         let element = match name.kind {
             crate::Kind::String => self.table().key(key).0.string,
-            _ => self.table().member(key, name),
+            _ => self.table().member(key, name).unwrap_or_default(),
         };
         let mut runs = element.runs.iter().filter(|run| run.first.region == version.region);
         runs.any(|run| run.first <= version && version.time <= run.last && run.last > after)

@@ -9,7 +9,7 @@ use slotward_types::Slot;
 
 use crate::clock::{Clock, Identity, Progress, Timestamp, Vector};
 use crate::plant::{Plant, planted};
-use crate::table::Record;
+use crate::record::Record;
 use crate::{Error, encode};
 
 /// The start of an encoded note. The format's version follows.
@@ -132,5 +132,46 @@ impl ProgressGroups {
     pub(crate) fn take(&mut self) -> Vec<(Progress, SlotRanges)> {
         self.end_run();
         std::mem::take(&mut self.groups).into_iter().collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use slotward_types::tag_of;
+
+    use super::*;
+    use crate::{Change, EmptyStore, KeyName, Kind, Metadata, Name, RegionId};
+
+    #[test]
+    fn damaged_notes_cause_no_panic() {
+        let slots = SlotRanges::from_iter([Slot::ZERO]);
+        let identity = Identity { group: 1, region: RegionId::SECOND };
+        let open = Note::Open(slots.clone(), identity, Timestamp(1));
+        let key = KeyName { db: 0, name: tag_of(Slot::ZERO).into() };
+        let changes = [Change::Deleted, Change::Removed(Name::new(Kind::Hash, b"field"))];
+        let metadata = Metadata::default();
+        let write = || {
+            metadata.write(
+                Slot::ZERO,
+                &EmptyStore,
+                changes.iter().map(|it| (&key, it)),
+                Timestamp(2),
+            )
+        };
+        metadata.apply(&open);
+        write().unwrap();
+
+        for bytes in metadata.snapshot(&slots).into_notes().map(|note| note.encode()) {
+            assert_eq!(Note::decode(&bytes).unwrap().encode(), bytes);
+            for bit in 0..8 * bytes.len() {
+                assert!(Note::decode(&bytes[..bit / 8]).is_err());
+                let mut damaged = bytes.clone();
+                damaged[bit / 8] ^= 1 << (bit % 8);
+                let Ok(note) = Note::decode(&damaged) else { continue };
+                metadata.apply(&note);
+                write();
+                metadata.collect(Slot::ZERO, usize::MAX);
+            }
+        }
     }
 }

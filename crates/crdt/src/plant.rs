@@ -68,6 +68,8 @@ plants! {
     RemovesUnseenWrites,
     /// Rule 18: a slot move carries no heartbeats.
     MoveDropsHeartbeats,
+    /// Rule 19: expired data merges with a key that was created later.
+    MergesExpiredData,
 }
 
 #[cfg(feature = "plants")]

@@ -10,7 +10,7 @@ use crate::clock::{Progress, RegionId, Timestamp, Vector, Version};
 use crate::delta::{Delta, KeyState};
 use crate::draft::{Draft, Output};
 use crate::element::{Element, Run};
-use crate::merge::Merged;
+use crate::merge::{Merged, expired_by, is_created_after};
 use crate::metadata::SlotState;
 use crate::note::Note;
 use crate::plant::{Plant, planted};
@@ -23,6 +23,8 @@ struct Rebase {
     delivered: Timestamp,
     /// The writes that a repeated removal applies to.
     seen: Vector,
+    /// The writes that the copy has.
+    copied: Vector,
 }
 
 impl SlotState {
@@ -64,7 +66,9 @@ impl SlotState {
         } else {
             copy.vector[region].min(self.clock.floor)
         };
-        let rebase = Rebase { region, delivered, seen };
+        let mut copied = copy.vector;
+        copied[region] = delivered;
+        let rebase = Rebase { region, delivered, seen, copied };
 
         let mut clock = self.clock;
         clock.floor = clock.next_version(loss.heard.max(copy.vector.latest())).time;
@@ -88,7 +92,7 @@ impl SlotState {
         }
         let mut notes = vec![Note::Load(copy.slot, Box::new(clock))];
         notes.extend(Note::updates(copy.slot, &clock, out.records));
-        Ok(Some(Merged { notes, conflicts: out.conflicts }))
+        Ok(Some(Merged { notes, conflicts: out.conflicts, outlived: out.outlived }))
     }
 }
 
@@ -100,10 +104,33 @@ impl Rebase {
     /// Repeats the recent writes to a key on its `state` in the copy.
     fn key(&self, slot: &SlotState, key: KeyName, mut state: KeyState, out: &mut Output<'_>) {
         let store = out.store;
-        let (head, members) = slot.table().key(&key);
-        let mut local = BTreeMap::from_iter(members);
-        local.extend([(Name::STRING, head.string), (Name::EXPIRY, head.expiry)]);
-        local.retain(|_, element| element.changed[self.region] > self.delivered);
+        let (head, mut members) = slot.table().key(&key);
+        let has_changed = |changed: Vector| changed[self.region] > self.delivered;
+        if !has_changed(head.changed()) && !members.any(|(_, element)| has_changed(element.changed))
+        {
+            return out.adopt(key, state);
+        }
+        state.expand();
+        let mut local = BTreeMap::new();
+        for name in
+            slot.recent_names(store, &key, head.fill.is_some()).into_iter().chain([Name::EXPIRY])
+        {
+            let element = slot.load(store, &key, &head, &name);
+            if has_changed(element.changed) {
+                local.insert(name, element);
+            }
+        }
+
+        // Rule 19. The other region has deleted no expired key while this one was away.
+        let is_outlived = expired_by(state.expiry(), &slot.clock.vector).is_some_and(|at| {
+            let data = local.iter().filter(|(name, _)| name.kind != Kind::Expiry);
+            let len = store.shape(&key).map_or(0, |(_, len)| len);
+            is_created_after(at, data.map(|(_, element)| element), len, &self.copied)
+        });
+        if is_outlived {
+            state.remove_all(out.new_write());
+            out.outlived.push(key.clone());
+        }
         // Rule 10. If the other region has deleted the key, recent data keeps its local TTL.
         let previous_expiry = if state.elements.values().any(Element::exists) {
             state.expiry()
@@ -120,9 +147,8 @@ impl Rebase {
             }
         }
 
-        for (name, mut local) in local {
+        for (name, local) in local {
             let kind = name.kind;
-            local.fill(kind, store.value(&key, &name));
 
             self.repeat(kind, local, state.elements.entry(name).or_default(), out);
         }

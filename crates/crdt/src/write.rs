@@ -3,8 +3,8 @@
 use crate::clock::{Timestamp, Version};
 use crate::element::{Element, Precedence};
 use crate::metadata::SlotState;
+use crate::record::{Fill, Record};
 use crate::store::{KeyName, Kind, Name, Store};
-use crate::table::Record;
 
 /// What a command has done to a key.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -59,6 +59,13 @@ impl SlotState {
                 let closed = self.clock.progress.received[version.region].max(self.clock.floor);
                 let new = store.value(key, name).unwrap_or_default();
                 out.push(self.edited(key, name, |element| {
+                    if name.kind != Kind::String
+                        && old.is_some()
+                        && element.changed.is_empty()
+                        && let Some(fill) = self.head(key).fill
+                    {
+                        *element = fill.element();
+                    }
                     element.fill(name.kind, old.clone());
                     element.increment(name.kind, version, closed, &new);
                 }));
@@ -72,12 +79,11 @@ impl SlotState {
         // A record that keeps changing never comes up for garbage collection, so it is done here.
         let stable = self.clock.progress.stable;
         if matches!(name.kind, Kind::String | Kind::Expiry) {
-            let (mut head, _) = self.table().key(key);
-            head.collect(stable);
+            let mut head = self.head(key);
             edit(if name.kind == Kind::String { &mut head.string } else { &mut head.expiry });
             return Record::of_head(key, head);
         }
-        let mut element = self.table().member(key, name);
+        let mut element = self.table().member(key, name).unwrap_or_default();
         element.collect(name.kind, stable);
         element.strip();
         edit(&mut element);
@@ -111,17 +117,21 @@ impl SlotState {
         clear(Kind::Expiry, &mut head.expiry);
         for (name, mut element) in members {
             clear(name.kind, &mut element);
+            if !element.runs.is_empty()
+                && new.is_some_and(|store| store.value(key, &name).is_some())
+            {
+                assign(&mut element);
+            }
             out.push(Record::of_member(key, &name, element));
         }
-        if let Some(store) = new {
+        head.fill = None;
+        if let Some((kind, len)) = new.and_then(|store| store.shape(key)) {
             assign(&mut head.expiry);
-            store.for_each_name(key, &mut |name| {
-                if name.kind == Kind::String {
-                    assign(&mut head.string);
-                } else {
-                    out.push(self.edited(key, &name, assign));
-                }
-            });
+            if kind == Kind::String {
+                assign(&mut head.string);
+            } else {
+                head.fill = Some(Fill { version, len });
+            }
         }
         out.push(Record::of_head(key, head));
     }

@@ -326,7 +326,7 @@ fn store(
             "incrbyfloat"
         }
     };
-    call.effects.elements.replaced(key);
+
     call.notify(EventClass::STRING, event, key.bytes);
     let set = [b"SET".as_slice(), key.bytes, text.as_bytes()];
     if let Some(at) = expires_at {

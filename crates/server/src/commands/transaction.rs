@@ -8,6 +8,7 @@ use slotward_keyspace::{Db, Key, Locked, SlotGuard};
 use super::{NODE, row};
 use crate::execution::call::{CommandResult, Handler, HandlerFuture, NodeCall, NodeCommand};
 use crate::execution::transaction::{WATCH_INSIDE_MULTI, without_multi_error};
+use crate::execution::watched::Presence;
 
 const FLAGS: Flags = NODE.union(Flags::FAST).union(Flags::ALLOW_BUSY).union(Flags::NOT_QUEUED);
 
@@ -136,11 +137,17 @@ fn watch_key(call: &mut NodeCall<'_>, key: &Key<'_>, guard: SlotGuard<'static>) 
     );
     call.conn.watched.watch(db, key.bytes, || {
         // Delete an already expired key now, so that its later removal does not count as a change.
-        view.exists(key);
+        let presence = if view.exists(key) {
+            Presence::Visible
+        } else if view.has_expired_data(key) {
+            Presence::Hidden
+        } else {
+            Presence::Missing
+        };
         if view.has_expired() {
             node.propagate_expired(&mut view);
         }
-        view.watch(key)
+        (view.watch(key), presence)
     });
     let count = u32::try_from(call.conn.watched.len()).unwrap_or(u32::MAX);
     call.conn.client.watched_keys.store(count, Ordering::Relaxed);

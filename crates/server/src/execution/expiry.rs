@@ -307,6 +307,8 @@ struct Reaper<'a> {
     node: &'a Node,
     live: &'a LiveSettings,
     now: UnixMillis,
+    /// Whether an active region does not wait for extensions of a TTL.
+    is_urgent: bool,
     deletions: HeldWrites,
     keys: usize,
     fields: usize,
@@ -314,7 +316,15 @@ struct Reaper<'a> {
 
 impl<'a> Reaper<'a> {
     fn new(node: &'a Node, live: &'a LiveSettings, now: UnixMillis) -> Reaper<'a> {
-        Reaper { node, live, now, deletions: HeldWrites::default(), keys: 0, fields: 0 }
+        Reaper {
+            node,
+            live,
+            now,
+            is_urgent: false,
+            deletions: HeldWrites::default(),
+            keys: 0,
+            fields: 0,
+        }
     }
 
     /// Examines about `budget` keys of a slot. Returns the number of keys that it has removed or
@@ -324,7 +334,7 @@ impl<'a> Reaper<'a> {
         let slot = guard.slot();
         // Only the slot's owner expires keys: during a move, the owner may still extend the TTL.
         if !node.may_delete_keys()
-            || !node.may_expire_in(slot, self.now)
+            || !(self.is_urgent || node.may_expire_in(slot, self.now))
             || (!node.cluster.served_slots.contains(slot) && node.cluster.moves.hides(slot))
         {
             return None;
@@ -386,7 +396,8 @@ pub(crate) fn reclaim_expired(
     time_limit: Option<Duration>,
 ) -> ReclaimOutcome {
     let node = &worker.node;
-    let now = node.expiry_time();
+    let is_urgent = node.expires_early_for_memory(live.eviction_policy.is_some());
+    let now = if is_urgent { clock::unix_now() } else { node.expiry_time() };
     if !node.housekeeping.expiry.is_active.load(Ordering::Relaxed)
         || worker.nothing_due_at.get() == now
         || !node.keyspace.may_have_due_slots(now)
@@ -400,8 +411,11 @@ pub(crate) fn reclaim_expired(
         while let Some(slot) = node.keyspace.next_due_slot(now, slots.clone()) {
             let held = node.keyspace.try_lock(slot);
             is_contended |= held.is_none();
-            let removed =
-                held.and_then(|guard| Reaper::new(node, live, now).expire(guard, KEYS_PER_LOCK));
+            let removed = held.and_then(|guard| {
+                let mut reaper = Reaper::new(node, live, now);
+                reaper.is_urgent = is_urgent;
+                reaper.expire(guard, KEYS_PER_LOCK)
+            });
             if removed.is_none() {
                 slots.start = slot.get() + 1;
             }

@@ -24,7 +24,7 @@ use crate::execution::parked;
 use crate::execution::pending_effects::PendingEffects;
 use crate::execution::prepare::{PreparedCommand, slots_of};
 use crate::execution::script;
-use crate::execution::watched::WatchedKeys;
+use crate::execution::watched::{Presence, WatchedKeys};
 use crate::node::Node;
 use crate::platform::clock::{self, Ticks};
 use crate::services::clients::mark;
@@ -352,9 +352,9 @@ fn begin(
         batch.admission = Admission::new(&batch.worker.node);
         batch.apply_conn_options();
     }
-    expire_watched(batch, watched, locked);
+    let has_changed = has_watched_changed(batch, watched, locked);
     let mut context = batch.context();
-    if watched.iter().any(Watch::is_dirty) {
+    if has_changed {
         context.reply.null_array();
         return false;
     }
@@ -406,22 +406,34 @@ fn end(batch: &mut Batch<'_>, locked: &mut Locked<'static>) {
     }
 }
 
-/// Looks up the watched keys, so that any that expired invalidate their watch.
-fn expire_watched(batch: &Batch<'_>, watched: &WatchedKeys, locked: &mut Locked<'static>) {
+/// Whether a watched key has changed or expired.
+fn has_watched_changed(
+    batch: &Batch<'_>,
+    watched: &WatchedKeys,
+    locked: &mut Locked<'static>,
+) -> bool {
     if watched.is_empty() {
-        return;
+        return false;
     }
     let admission = &batch.admission;
     let node = &batch.worker.node;
     let limits = &admission.live.data.limits;
     let mut db =
         Db::new(node.keyspace, locked, DbIndex(0), admission.now, admission.expiry_policy, limits);
-    for watch in watched.iter() {
+    let mut has_changed = false;
+    for (watch, before) in watched.with_presence() {
         db.select(watch.db());
         let key = db.key(watch.key());
-        db.exists(&key);
+        // The lookup deletes an expired key, which dirties its watch. An active region deletes it later.
+        let exists = db.exists(&key);
+        has_changed |= match before {
+            Presence::Visible if admission.records_changes && !exists => true,
+            Presence::Hidden if admission.records_changes => exists,
+            _ => watch.is_dirty(),
+        };
     }
     node.propagate_expired(&mut db);
+    has_changed
 }
 
 impl ExecutionContext<'_> {

@@ -189,6 +189,13 @@ impl Node {
         now.min(UnixMillis(self.regions.active.expiry_horizon.load(Ordering::Relaxed)))
     }
 
+    /// Whether a node above `maxmemory` deletes expired keys without waiting for the other region.
+    /// A cache would otherwise evict live keys for them, and a stopped slot would wait for
+    /// heartbeats that it cannot receive until they are gone.
+    pub(crate) fn expires_early_for_memory(&self, may_evict: bool) -> bool {
+        !self.is_active_region() || may_evict || self.regions.active.status.lock().stopped > 0
+    }
+
     /// Whether [`Node::expiry_time`] holds for this slot, which may have arrived just now.
     pub(crate) fn may_expire_in(&self, slot: Slot, time: UnixMillis) -> bool {
         let clock = || self.regions.active.metadata().clock(slot);

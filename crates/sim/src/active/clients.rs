@@ -92,6 +92,7 @@ impl World {
 
         let random = &mut self.random;
         let command = random.below(12);
+        let is_large = random.chance(500);
         let new_kind =
             random.one_of(&[Kind::String, Kind::Set, Kind::SortedSet, Kind::SortedSet, Kind::Hash]);
         let kind = shape.filter(|_| command != 0).map_or(new_kind, |(kind, _)| kind);
@@ -121,9 +122,17 @@ impl World {
         let old = transaction.world.shards[region].data.value(&key, &name);
         match command {
             0 => {
-                let value = (Some(name), Action::Assign(number, Precedence::Latest));
-                let expiry = (Some(Name::EXPIRY), Action::Assign(expiry, Precedence::Latest));
-                transaction.run(&Change::Replaced, &[(None, Action::Remove), value, expiry]);
+                let assign =
+                    |name, number| (Some(name), Action::Assign(number, Precedence::Latest));
+                let mut actions = vec![
+                    (None, Action::Remove),
+                    assign(name, number),
+                    assign(Name::EXPIRY, expiry),
+                ];
+                if kind != Kind::String && is_large {
+                    actions.push(assign(Name::new(kind, b"untouched"), number));
+                }
+                transaction.run(&Change::Replaced, &actions);
             }
             4..=8 if kind != Kind::Set => {
                 let change = Change::Incremented(name.clone(), old);

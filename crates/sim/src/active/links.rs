@@ -152,10 +152,10 @@ impl World {
         let now = Timestamp::at(self.time_in(region));
         let shard = &mut self.shards[region];
         let before = shard.clock();
+        let loss = shard.recovery.loss(SLOT, &before, &self.members);
         let mut edits = Vec::new();
         let emit = &mut |edit| edits.push(edit);
-        let merged =
-            shard.metadata.merge(delta, &*shard.data, &shard.recovery, &self.members, now, emit);
+        let merged = shard.metadata.merge(delta, &*shard.data, loss, now, emit);
         let Some(merged) = merged.map_err(|error| error.to_string())? else { return Ok(false) };
         if merged.notes.is_empty() {
             return Ok(true);
@@ -169,12 +169,18 @@ impl World {
         let own = shard.knowledge.clone();
         let mut knowledge = Knowledge::clone(&own);
         knowledge.merge(theirs);
-        let loss = shard.recovery.loss(SLOT, &before, &self.members);
+
         let version = Version { time: shard.clock().vector[shard.id], region: shard.id };
         let recent = match loss {
             Some(loss) => self.repeat_removals(region, theirs, loss.received, &mut knowledge),
             None => Vec::new(),
         };
+        let sides = [(theirs, &*own), (&*own, theirs)];
+        // What a copy replaces is not merged at all.
+        let sides = &sides[..if delta.is_copy() { 1 } else { 2 }];
+        for key in &keys() {
+            knowledge.remove_outlived(&self.writes, key, sides, merged.outlived.contains(key))?;
+        }
         knowledge.resolve(&self.writes);
         knowledge.repeated.extend(recent.into_iter().map(|id| (id, version)));
         self.restore_ttls(region, [&own, theirs], version, &mut knowledge)?;

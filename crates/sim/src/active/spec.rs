@@ -93,6 +93,48 @@ impl Knowledge {
         writes.push(write);
     }
 
+    /// Rule 19: removes the first side's key if it had expired before the second wrote any of its
+    /// data. A merge may miss that for increments, whose times it does not keep.
+    pub(super) fn remove_outlived(
+        &mut self,
+        writes: &[Write],
+        key: &KeyName,
+        sides: &[(&Knowledge, &Knowledge)],
+        is_removed: bool,
+    ) -> Result<(), String> {
+        let of_key = |side: &Knowledge| {
+            let mut ids = side.live(writes);
+            ids.retain(|id| writes[*id].key == *key);
+            ids
+        };
+        let is_expiry = |id: &usize| writes[*id].name == Some(Name::EXPIRY);
+        for (old, new) in sides {
+            let expired = of_key(old);
+            let expiry = expired.iter().find(|id| is_expiry(id)).map(|id| writes[*id].action);
+            let Some(Action::Assign(at, _)) = expiry else { continue };
+            let mut data = of_key(new);
+            data.retain(|id| !is_expiry(id));
+            let time = |id: &usize| new.version(writes, *id).time.millis().0 as f64;
+            if data.is_empty() || data.iter().any(|id| time(id) < at || old.known.contains(*id)) {
+                continue;
+            }
+            if is_removed {
+                expired.into_iter().for_each(|id| self.removed.insert(id));
+                return Ok(());
+            }
+            let is_certain =
+                |id: &usize| time(id) > at && matches!(writes[*id].action, Action::Assign(..));
+            if data.iter().all(is_certain) && expired.iter().any(|id| !new.known.contains(*id)) {
+                return Err("expired data was merged with a later key".to_owned());
+            }
+        }
+        if is_removed {
+            Err("a key was removed although it had not expired".to_owned())
+        } else {
+            Ok(())
+        }
+    }
+
     /// Removes the losers among concurrent assignments and types, and TTLs without data.
     pub(super) fn resolve(&mut self, writes: &[Write]) {
         let kind = |id: usize| writes[id].name.as_ref().map(|name| name.kind);

@@ -56,6 +56,9 @@ impl<'a> Cluster<'a> {
                 owners[usize::from(*first)..=usize::from(*last)].fill(index);
             }
             let master = Master::connect(access, &shard.master)?;
+            if !may_hold_keys {
+                master.ensure_replaceable()?;
+            }
             ensure!(
                 may_hold_keys || !master.holds_keys(),
                 "{} holds keys: --replace drops them",
@@ -342,6 +345,20 @@ fn set_indexes(
 }
 
 impl Master {
+    pub(super) fn is_active_region(&self) -> bool {
+        field(&self.info, "region_metadata_bytes").is_some()
+    }
+
+    /// Fails if the master has keys that cannot be flushed.
+    pub(super) fn ensure_replaceable(&self) -> anyhow::Result<()> {
+        ensure!(
+            !(self.is_active_region() && self.holds_keys()),
+            "{} holds keys, and an active region cannot be flushed: run slotward cluster leave first, or restore into a new cluster",
+            self.address
+        );
+        Ok(())
+    }
+
     fn connect(access: &Access, address: &str) -> anyhow::Result<Master> {
         let mut client = access.connect_with_timeout(address, REPLY_TIMEOUT)?;
         let info = client.text(&["INFO"])?;

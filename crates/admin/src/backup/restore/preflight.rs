@@ -196,6 +196,9 @@ fn check_commands(
     definitions: &Definitions,
     options: &TargetOptions,
 ) -> anyhow::Result<()> {
+    if options.replace {
+        master.ensure_replaceable()?;
+    }
     let holds_keys = master.holds_keys();
     let client = &mut master.client;
     let needed = [
@@ -257,7 +260,8 @@ fn check_types(cluster: &mut Cluster<'_>, index: usize, stats: &MasterStats) -> 
         );
     }
     for ((name, _), (key, payload)) in &stats.samples {
-        if payload[0] != MODULE_TYPE && payload[0] <= LAST_COMMON_TYPE {
+        let is_common = payload[0] != MODULE_TYPE && payload[0] <= LAST_COMMON_TYPE;
+        if is_common && !cluster.masters[index].is_active_region() {
             continue;
         }
         let unused = unused_key(cluster, index, key);

@@ -136,7 +136,7 @@ pub(crate) fn leave(access: &Access, options: &Leave) -> anyhow::Result<()> {
 
 fn render_region(status: &ActiveStatus) -> String {
     let Some(region) = &status.region else {
-        return "The other region is not a member.".to_owned();
+        return "The other region is independent.".to_owned();
     };
     let mut table = Table::new();
     table.load_style(presets::NOTHING);

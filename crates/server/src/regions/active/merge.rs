@@ -5,78 +5,94 @@ use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use anyhow::ensure;
-use slotward_allocator::TransientScope;
 use slotward_commands::{KeyspaceStore, push_edit};
-use slotward_crdt::{Delta, Edit, Merged, Note, Store};
-use slotward_keyspace::{Db, DbIndex, EncodingLimits, ExpiryPolicy, Locked};
+use slotward_crdt::{Delta, Edit, Merged, Report, SlotState, Store};
+use slotward_keyspace::DbIndex;
 use slotward_resp::OwnedArgs;
 use slotward_topology::SlotRanges;
 use slotward_types::Slot;
 use tokio::task::yield_now;
 
 use super::session::Session;
+use super::slot_access::HeldSlot;
 use crate::execution::apply::Applier;
 use crate::execution::blocking;
 use crate::execution::eviction::{self, MemoryStatus};
+use crate::node::Node;
 use crate::persistence::rollback;
 use crate::platform::clock;
-use crate::platform::working_memory::WorkingMemory;
 use crate::services::regions::active::REGIONS;
 
 /// Merges may exceed `maxmemory` by this fraction, since both regions fill up at the same time.
 const MARGIN_DIVISOR: u64 = 10;
 
+const COMMANDS_PER_SLICE: usize = 32;
+
 /// What a delta changes.
 struct Plan {
     commands: Vec<(DbIndex, OwnedArgs)>,
     merged: Merged,
-    /// The size of the names and values that it writes.
+    /// By how much the data grows, if there is a `maxmemory`.
     added_bytes: u64,
 }
 
-impl Session {
-    fn store<'a>(
-        &self,
-        locked: &'a mut Locked<'static>,
-        limits: &'a EncodingLimits,
-    ) -> KeyspaceStore<'a> {
-        let now = clock::unix_now();
-        KeyspaceStore(Db::new(
-            self.node.keyspace,
-            locked,
-            DbIndex(0),
-            now,
-            ExpiryPolicy::Ignore,
-            limits,
-        ))
+impl Plan {
+    fn new(
+        node: &Node,
+        store: &KeyspaceStore<'_>,
+        delta: &Delta,
+        loss: Option<Report>,
+    ) -> anyhow::Result<Option<Plan>> {
+        let has_limit = node.live.load().maxmemory > 0;
+        let mut commands = Vec::new();
+        let mut growth = 0;
+        let mut emit = |edit: Edit| {
+            if has_limit {
+                growth += store.growth(&edit);
+            }
+            push_edit(edit, &mut commands);
+        };
+        let active = &node.regions.active;
+        let now = active.timestamp(clock::unix_now());
+        let merged = active.metadata().merge(delta, store, loss, now, &mut emit)?;
+        let last_db = commands.iter().map(|(db, _)| db.0).max().unwrap_or(0);
+        ensure!(
+            last_db < node.keyspace.databases(),
+            "the other region uses database {last_db}, which this node lacks: raise `databases`"
+        );
+        Ok(merged.map(|merged| Plan { commands, merged, added_bytes: growth.max(0) as u64 }))
     }
+}
 
+impl Session {
     /// Merges a delta, if it is still accepted once its slot is locked.
     pub(super) async fn merge(
         &self,
         applier: &mut Applier<'_>,
-        delta: &Delta,
+        delta: Delta,
         is_accepted: &dyn Fn() -> bool,
     ) -> anyhow::Result<()> {
         let node = &self.node;
+        let slot = delta.slot;
         if delta.is_copy() && is_accepted() {
-            self.save_earlier_keys(delta.slot).await?;
+            self.save_earlier_keys(slot).await?;
         }
         let may_evict = self.make_room().await;
-        loop {
-            self.wait_until(|| self.is_writable()).await?;
-            let (_barrier, guard) = self.worker.lock(delta.slot).await;
-            if !is_accepted() {
-                return Ok(());
-            }
+        let mut held = loop {
+            // One long hold after another would keep a barrier action from ever running.
+            self.wait_until(|| self.is_writable() && !node.barrier.has_pending_action()).await?;
+            let (barrier, guard) = self.worker.lock(slot).await;
             if self.is_writable() {
-                let mut locked = Locked::from(guard);
-                let is_applied = node.owns(delta.slot)
-                    && self.merge_locked(applier, delta, may_evict, &mut locked)?;
-                self.receiver.borrow_mut().on_delta(delta.slot, is_applied);
-                return Ok(());
+                break HeldSlot::new(self, barrier, guard);
             }
+        };
+        if !is_accepted() {
+            return Ok(());
         }
+        let is_applied =
+            node.owns(slot) && self.merge_held(applier, delta, may_evict, &mut held).await?;
+        self.receiver.borrow_mut().on_delta(slot, is_applied);
+        Ok(())
     }
 
     /// Evicts as a client's write would. Returns whether eviction can make room for more.
@@ -92,21 +108,24 @@ impl Session {
         live.eviction_policy.is_some()
     }
 
-    fn merge_locked(
+    async fn merge_held(
         &self,
         applier: &mut Applier<'_>,
-        delta: &Delta,
+        delta: Delta,
         may_evict: bool,
-        locked: &mut Locked<'static>,
+        held: &mut HeldSlot<'_>,
     ) -> anyhow::Result<bool> {
         let node = &self.node;
         let slot = delta.slot;
-        let mut memory = WorkingMemory::default();
-        let plan = {
-            let _transient = TransientScope::enter();
-            memory.measure(|| self.plan(delta, locked))?
-        };
-        let Some(Plan { commands, merged, added_bytes }) = plan else { return Ok(false) };
+        let is_copy = delta.is_copy();
+        held.prepare_for(is_copy, delta.bytes());
+        let loss = self
+            .metadata()
+            .clock(slot)
+            .and_then(|clock| self.recovery.borrow().loss(slot, &clock, REGIONS));
+        let (plan, _memory) =
+            held.read(move |node, store| Plan::new(node, store, &delta, loss)).await?;
+        let Some(Plan { commands, merged, added_bytes }) = plan? else { return Ok(false) };
         if !self.has_room(added_bytes, may_evict) {
             self.stopped.borrow_mut().insert(slot, Instant::now());
             return Ok(false);
@@ -118,51 +137,37 @@ impl Session {
 
         let commands: Vec<_> =
             commands.iter().map(|(db, command)| (*db, command.as_args())).collect();
-        applier.run_locked(&commands, locked);
-        merged.notes.iter().for_each(|note| self.metadata().apply(note));
-        let notes: Vec<_> = merged.notes.iter().map(Note::encode).collect();
+        // From here on, the merge is completed and logged whatever happens to the lease, like a script
+        // that has written. The role cannot change before the slot is released.
+        for slice in commands.chunks(COMMANDS_PER_SLICE) {
+            applier.run_locked(slice, &mut held.locked);
+            held.pause().await;
+        }
+        let mut notes = Vec::new();
+        for note in merged.notes {
+            self.metadata().apply(&note);
+            notes.push(note.encode());
+            held.pause().await;
+        }
         node.append_with_notes(Some(slot), &commands, &notes);
         node.regions.active.conflicts.fetch_add(merged.conflicts, Ordering::Relaxed);
-        node.regions.stats.slots_copied.fetch_add(delta.is_copy().into(), Ordering::Relaxed);
+        node.regions.stats.slots_copied.fetch_add(is_copy.into(), Ordering::Relaxed);
         // A blocked pop writes, so it must follow the merge in the log. One that needs another
         // slot is served by the node's timer.
         if node.keyspace.has_ready() {
-            drop(blocking::serve(&self.worker, locked));
+            drop(blocking::serve(&self.worker, &mut held.locked));
         }
         applier.outcome()?;
         Ok(true)
     }
 
-    fn plan(&self, delta: &Delta, locked: &mut Locked<'static>) -> anyhow::Result<Option<Plan>> {
-        let live = self.node.live.load();
-        let store = self.store(locked, &live.data.limits);
-        let mut commands = Vec::new();
-        let mut added_bytes = 0;
-        let mut emit = |edit: Edit| {
-            for (name, value) in &edit.set {
-                added_bytes += (1 + name.member.len() + value.len()) as u64;
-            }
-            push_edit(edit, &mut commands);
-        };
-        let recovery = self.recovery.borrow();
-        let merged =
-            self.metadata().merge(delta, &store, &recovery, REGIONS, self.now(), &mut emit)?;
-        let last_db = commands.iter().map(|(db, _)| db.0).max().unwrap_or(0);
-        ensure!(
-            last_db < self.node.keyspace.databases(),
-            "the other region uses database {last_db}, which this node lacks: raise `databases`"
-        );
-        Ok(merged.map(|merged| Plan { commands, merged, added_bytes }))
-    }
-
-    /// A delta that only removes data always fits.
+    /// A delta that removes as much as it adds always fits.
     fn has_room(&self, added_bytes: u64, may_evict: bool) -> bool {
         let maxmemory = self.node.live.load().maxmemory;
         if maxmemory == 0 || added_bytes == 0 || (may_evict && added_bytes < maxmemory) {
             return true;
         }
-        // Like a client's write, a delta is admitted by the memory before it. Its values may well
-        // replace others.
+        // Like a client's write, a delta is admitted by the memory before it.
         let limit = maxmemory + maxmemory / MARGIN_DIVISOR;
         added_bytes < limit
             && (self.node.memory_counted() <= limit || self.node.measure_memory() <= limit)
@@ -177,11 +182,15 @@ impl Session {
         if !is_blank(&slot) || saved.contains(slot) {
             return Ok(());
         }
-        let has_earlier_keys = {
-            let (_barrier, guard) = self.worker.lock(slot).await;
-            let live = self.node.live.load();
-            let keys = self.store(&mut Locked::from(guard), &live.data.limits).keys(slot);
-            metadata.read(slot, |state| !keys.iter().all(|key| state.has_records(key)))
+        let (has_earlier_keys, _) = {
+            let (barrier, guard) = self.worker.lock(slot).await;
+            let mut held = HeldSlot::new(self, barrier, guard);
+            held.prepare_for(true, 0);
+            let state = metadata.read(slot, SlotState::clone);
+            held.read(move |_, store| {
+                state.map(|state| !store.keys(slot).iter().all(|key| state.has_records(key)))
+            })
+            .await?
         };
         if has_earlier_keys == Some(true) {
             let slots: SlotRanges = self.owned_slots().slots().filter(is_blank).collect();

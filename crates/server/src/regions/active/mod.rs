@@ -11,17 +11,19 @@ mod merge;
 mod preflight;
 pub(super) mod protocol;
 mod session;
+mod slot_access;
 mod source;
 mod status;
 mod subscriber;
 
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 pub(super) use exchange::connect;
 pub(crate) use membership::{committed, join, leave};
 use slotward_crdt::Metadata;
+use slotward_keyspace::Listener;
 use slotward_types::Slot;
 pub(super) use source::adopt_link;
 pub(super) use status::info;
@@ -34,9 +36,13 @@ use super::connection::Connection;
 use super::master::Master;
 use crate::execution::worker::Worker;
 use crate::node::Node;
+use crate::platform::clock;
+use crate::services::regions::active::REGIONS;
 
 /// The interval of heartbeats, of changes to subscriptions and of garbage collection.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(200);
+/// The interval at which client-side caches are flushed while expiry is held up.
+const CACHE_FLUSH_INTERVAL: Duration = Duration::from_secs(2);
 /// The number of records that are collected while a slot's writers wait, and between two yields.
 const RECORDS_PER_LOCK: usize = 128;
 const RECORDS_PER_YIELD: usize = 4096;
@@ -46,6 +52,7 @@ pub(super) async fn supervise(worker: Rc<Worker>) {
     let node = &worker.node;
     let active = &node.regions.active;
     let mut changed = node.regions.changed.subscribe();
+    let mut flushed_at = Instant::now();
     let mut session = None::<JoinHandle<()>>;
     loop {
         let membership = active.membership();
@@ -59,6 +66,15 @@ pub(super) async fn supervise(worker: Rc<Worker>) {
         let metadata = active.used_metadata();
         if let Some(metadata) = metadata.filter(|metadata| metadata.bytes() > 0) {
             collect_garbage(metadata).await;
+        }
+        if flushed_at.elapsed() > CACHE_FLUSH_INTERVAL && hides_expiry_from_caches(node) {
+            flushed_at = Instant::now();
+            node.barrier
+                .run(|| {
+                    node.tracking.all_changed();
+                    node.tracking.flush();
+                })
+                .await;
         }
         tokio::select! {
             _ = changed.changed() => {}
@@ -79,6 +95,17 @@ fn has_leftovers(node: &Arc<Node>) -> bool {
             && committed(node).is_none();
     }
     role.is_master() && node.live.load().settings.replicaof.is_none()
+}
+
+/// Whether clients may cache keys that have expired. They hear of a key's deletion, which waits for
+/// the other region.
+fn hides_expiry_from_caches(node: &Node) -> bool {
+    let Some(metadata) = node.regions.active.used_metadata() else { return false };
+    let overdue = clock::unix_now().0 - CACHE_FLUSH_INTERVAL.as_millis() as i64;
+    let is_held =
+        |slot| metadata.clock(slot).is_some_and(|it| it.expiry_horizon(REGIONS).0 < overdue);
+    node.tracking.is_used()
+        && node.keyspace.due_slots(clock::unix_now(), 0..Slot::COUNT).any(is_held)
 }
 
 async fn collect_garbage(metadata: &Metadata) {

@@ -55,6 +55,8 @@ pub(super) struct Session {
     pub(super) heartbeats: Cell<u64>,
     /// Slots whose last delta did not fit in memory, and when it arrived.
     pub(super) stopped: RefCell<BTreeMap<Slot, Instant>>,
+    /// Slots under a long hold. They take no part in heartbeats or reports.
+    pub(super) busy: RefCell<SlotRanges>,
     /// Blank slots whose keys are in a rollback file.
     pub(super) saved: tokio::sync::Mutex<SlotRanges>,
     /// When this master first refused writes for a `leave`.
@@ -81,6 +83,7 @@ pub(super) fn start(
         has_connected: Cell::default(),
         heartbeats: Cell::default(),
         stopped: RefCell::default(),
+        busy: RefCell::default(),
         saved: tokio::sync::Mutex::default(),
         leaving_since: Cell::default(),
     });
@@ -93,6 +96,7 @@ pub(super) fn start(
         let regions = &session.node.regions;
         regions.active.time_limit.store(NO_TIME_LIMIT, Ordering::Relaxed);
         regions.active.expiry_horizon.store(0, Ordering::Relaxed);
+        regions.active.heard_at.store(0, Ordering::Relaxed);
         regions.active.stable_at.store(0, Ordering::Relaxed);
         *regions.active.status.lock() = ActiveMaster::default();
         *regions.stats.peer_error.lock() = None;
@@ -132,6 +136,13 @@ impl Session {
         let mut slots = self.node.shard_slots();
         let hidden = slots.slots().filter(|slot| !self.node.owns(*slot)).collect();
         slots.remove(&hidden);
+        slots
+    }
+
+    /// The owned slots whose clocks may change.
+    pub(super) fn idle_slots(&self) -> SlotRanges {
+        let mut slots = self.owned_slots();
+        slots.remove(&self.busy.borrow());
         slots
     }
 
@@ -208,7 +219,7 @@ impl Session {
         if self.may_change_clocks() {
             let recovery = &mut self.recovery.borrow_mut();
             self.node.append_notes(&self.metadata().heartbeat(
-                &owned,
+                &self.idle_slots(),
                 REGIONS,
                 recovery,
                 self.now(),
@@ -235,11 +246,15 @@ impl Session {
             ..ActiveMaster::default()
         };
         let mut horizon = clock::unix_now();
+        let mut heard_at = horizon;
         let mut stable_at = horizon;
         let mut is_drained = true;
         for slot in owned.slots() {
             let Some(clock) = self.metadata().clock(slot) else { return false };
-            horizon = horizon.min(clock.expiry_horizon(REGIONS));
+            heard_at = heard_at.min(clock.expiry_horizon(REGIONS));
+            if clock.is_confirmed() && !stopped.contains_key(&slot) {
+                horizon = horizon.min(clock.expiry_horizon(REGIONS));
+            }
             stable_at = stable_at.min(clock.progress.stable.millis());
             status.receiving +=
                 usize::from(receiver.is_streaming(slot) && !stopped.contains_key(&slot));
@@ -250,6 +265,7 @@ impl Session {
             status.drained = owned.clone();
         }
         regions.active.expiry_horizon.store(horizon.0, Ordering::Relaxed);
+        regions.active.heard_at.store(heard_at.0, Ordering::Relaxed);
         let has_advanced =
             regions.active.stable_at.swap(stable_at.0, Ordering::Relaxed) < stable_at.0;
         if has_advanced && status.receiving == status.slots {

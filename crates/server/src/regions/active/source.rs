@@ -2,12 +2,12 @@
 
 use std::convert::Infallible;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
-use slotward_commands::KeyspaceStore;
+use parking_lot::Mutex;
 use slotward_crdt::{Delta, Sender, Visit};
-use slotward_keyspace::{Db, DbIndex, ExpiryPolicy, Locked};
 use slotward_regions::active::Membership;
 use slotward_types::Slot;
 use tokio::task::yield_now;
@@ -15,8 +15,8 @@ use tokio::time::{MissedTickBehavior, interval, timeout};
 
 use super::protocol::LinkMessage;
 use super::session::Session;
+use super::slot_access::HeldSlot;
 use crate::node::Node;
-use crate::platform::clock;
 use crate::platform::working_memory::WorkingMemory;
 use crate::regions::connection::Connection;
 
@@ -43,7 +43,7 @@ async fn serve(connection: &mut Connection, peer: &Membership) -> anyhow::Result
     // Subscriptions follow this reply, so their reports are newer than this master (rule 13).
     connection.reply(&()).await?;
     let mut link = Link {
-        sender: Sender::new(session.peer, session.metadata()),
+        sender: Arc::new(Mutex::new(Sender::new(session.peer, session.metadata()))),
         last_mark: session.node.verification.region_mark_count(),
         last_heartbeat: None,
         memory: WorkingMemory::default(),
@@ -57,7 +57,7 @@ async fn serve(connection: &mut Connection, peer: &Membership) -> anyhow::Result
             subscription = link.connection.receive() => {
                 let session = &link.session;
                 let recovery = &mut session.recovery.borrow_mut();
-                link.sender.subscribe(subscription?, &session.owned_slots(), session.metadata(), recovery);
+                link.sender.lock().subscribe(subscription?, &session.owned_slots(), session.metadata(), recovery);
                 link.last_heartbeat = None;
             }
             _ = ticks.tick() => {}
@@ -70,7 +70,8 @@ async fn serve(connection: &mut Connection, peer: &Membership) -> anyhow::Result
 struct Link<'c> {
     session: Rc<Session>,
     connection: &'c mut Connection,
-    sender: Sender,
+    /// Shared only to reach another thread, while this task waits.
+    sender: Arc<Mutex<Sender>>,
     /// The number of the last heartbeat and of the last mark that were sent.
     last_heartbeat: Option<u64>,
     last_mark: u64,
@@ -87,14 +88,18 @@ impl Link<'_> {
         let heartbeat = session.heartbeats.get();
         let with_heartbeat = self.last_heartbeat.replace(heartbeat) != Some(heartbeat);
         let mut deltas = 0;
-        for slot in self.sender.due_slots(metadata, with_heartbeat) {
+        let due = self.sender.lock().due_slots(metadata, with_heartbeat);
+        for slot in due {
             if !node.owns(slot) {
-                self.sender.reject(slot);
-            } else if self.sender.visit(slot, metadata, None, with_heartbeat)? == Visit::NeedsStore
+                self.sender.lock().reject(slot);
+            } else if session.busy.borrow().contains(slot) {
+                continue;
+            } else if self.sender.lock().visit(slot, metadata, None, with_heartbeat)?
+                == Visit::NeedsStore
             {
                 self.add_delta(slot, with_heartbeat).await?;
                 deltas += 1;
-                if self.sender.batch_bytes() >= BATCH_BYTES {
+                if self.sender.lock().batch_bytes() >= BATCH_BYTES {
                     self.send_batch().await?;
                 } else if deltas % DELTAS_PER_YIELD == 0 {
                     yield_now().await;
@@ -113,33 +118,33 @@ impl Link<'_> {
     async fn add_delta(&mut self, slot: Slot, with_heartbeat: bool) -> anyhow::Result<()> {
         let session = &self.session;
         let node = &session.node;
-        let Ok((_barrier, guard)) = timeout(LOCK_TIMEOUT, session.worker.lock(slot)).await else {
+        let Ok((barrier, guard)) = timeout(LOCK_TIMEOUT, session.worker.lock(slot)).await else {
             return Ok(());
         };
         if !node.owns(slot) {
-            self.sender.reject(slot);
+            self.sender.lock().reject(slot);
             return Ok(());
         }
-        let mut locked = Locked::from(guard);
-        let limits = &node.live.load().data.limits;
-        let now = clock::unix_now();
-        let store = KeyspaceStore(Db::new(
-            node.keyspace,
-            &mut locked,
-            DbIndex(0),
-            now,
-            ExpiryPolicy::Ignore,
-            limits,
-        ));
-        let _transient = slotward_allocator::TransientScope::enter();
-        self.memory.measure(|| {
-            self.sender.visit(slot, session.metadata(), Some(&store), with_heartbeat)
-        })?;
+        let mut held = HeldSlot::new(session, barrier, guard);
+        held.prepare_for(self.sender.lock().is_copy_due(slot), 0);
+        let sender = self.sender.clone();
+        let (visit, _memory) = held
+            .read(move |node, store| {
+                sender.lock().visit(
+                    slot,
+                    node.regions.active.metadata(),
+                    Some(store),
+                    with_heartbeat,
+                )
+            })
+            .await?;
+        self.memory.set(self.sender.lock().batch_bytes());
+        visit?;
         Ok(())
     }
 
     async fn send_batch(&mut self) -> anyhow::Result<()> {
-        let Some(mut batch) = self.sender.take_batch() else { return Ok(()) };
+        let Some(mut batch) = self.sender.lock().take_batch() else { return Ok(()) };
         self.session.wait_replicated().await?;
         for (index, delta) in
             batch.deltas.iter_mut().enumerate().filter(|(_, it)| it.chunks.len() > 1)

@@ -26,7 +26,7 @@ pub(super) fn node_status(node: &Node) -> ActiveMaster {
     };
     let slots = active.status.lock().clone();
     ActiveMaster {
-        lag_ms: age(&active.expiry_horizon),
+        lag_ms: age(&active.heard_at),
         stable_age_ms: age(&active.stable_at),
         metadata_bytes: active.metadata_bytes(),
         conflicts: active.conflicts.load(Ordering::Relaxed),

@@ -114,16 +114,26 @@ impl Session {
         let stopped = self.stopped.borrow();
         let resting = stopped.iter().filter(|(_, at)| at.elapsed() < STOP_TIME);
         slots.remove(&resting.map(|(slot, _)| *slot).collect());
+        // A merge in progress would outdate a report.
+        let busy = self.busy.borrow();
+        slots.remove(
+            &busy
+                .slots()
+                .filter(|slot| !self.receiver.borrow().accepts(link, u64::MAX, *slot))
+                .collect(),
+        );
         let recovery = self.recovery.borrow();
         self.receiver.borrow_mut().subscribe(link, &slots, self.metadata(), &recovery, REGIONS)
     }
 
-    async fn on_batch(&self, link: LinkId, batch: Batch) -> anyhow::Result<()> {
+    async fn on_batch(&self, link: LinkId, mut batch: Batch) -> anyhow::Result<()> {
         batch.check_clock(clock::unix_now())?;
-        for deltas in batch.deltas.chunks(DELTAS_PER_YIELD) {
+        let mut deltas = std::mem::take(&mut batch.deltas).into_iter();
+        while deltas.len() > 0 {
             let mut applier = Applier::new(&self.worker);
-            for delta in deltas {
-                let is_accepted = || self.receiver.borrow().accepts(link, batch.serial, delta.slot);
+            for delta in deltas.by_ref().take(DELTAS_PER_YIELD) {
+                let slot = delta.slot;
+                let is_accepted = || self.receiver.borrow().accepts(link, batch.serial, slot);
                 self.merge(&mut applier, delta, &is_accepted).await?;
             }
             self.node.replication.wake();
@@ -132,7 +142,7 @@ impl Session {
         {
             let _barrier = self.worker.participant.enter();
             let may_advance = batch.has_heartbeats() && self.may_change_clocks();
-            let owned = if may_advance { self.owned_slots() } else { SlotRanges::new() };
+            let owned = if may_advance { self.idle_slots() } else { SlotRanges::new() };
             let note = self.receiver.borrow_mut().finish(link, &batch, &owned, self.metadata());
             note.into_iter().for_each(|note| self.node.log_note(note));
         }

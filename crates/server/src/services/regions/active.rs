@@ -29,9 +29,11 @@ pub(crate) struct ActiveState {
     metadata: OnceLock<Metadata>,
     /// The latest time that the other region would accept, in Unix milliseconds (rule 15).
     pub(crate) time_limit: AtomicI64,
-    /// The earliest expiry horizon and stable timestamp of the master's slots, in Unix
-    /// milliseconds.
+    /// The earliest expiry horizon of the slots that are neither stopped nor unconfirmed.
     pub(crate) expiry_horizon: AtomicI64,
+    /// The earliest heartbeat and stable timestamp of all of the master's slots. All three are in
+    /// Unix milliseconds.
+    pub(crate) heard_at: AtomicI64,
     pub(crate) stable_at: AtomicI64,
     pub(crate) conflicts: AtomicU64,
     /// The counts of slots at the master's last heartbeat.

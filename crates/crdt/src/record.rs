@@ -1,0 +1,236 @@
+//! The metadata of one key or member.
+//!
+//! A record is kept in its encoded form, which is compact and goes into notes unchanged.
+
+use std::cmp::Ordering;
+use std::sync::Arc;
+
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde_bytes::Bytes;
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::clock::{Timestamp, Vector, Version};
+use crate::element::{Element, Precedence};
+use crate::store::{KeyName, Kind, Name};
+use crate::{Error, encode};
+
+/// Room for the usual record, besides its names.
+const BODY_CAPACITY: usize = 112;
+/// Timestamps have at most this many bits, which leaves room for a region.
+pub(crate) const TIMESTAMP_BITS: u32 = 61;
+
+/// Stands for the records of a collection that one write has stored, so that `RENAME` takes constant
+/// time. Each member without a record was assigned by that write.
+///
+/// **Invariant:** the key's other records last at least as long.
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Fill {
+    pub(crate) version: Version,
+    /// The number of members at the time.
+    pub(crate) len: usize,
+}
+
+impl Fill {
+    /// The record that a member would have.
+    pub(crate) fn element(self) -> Element {
+        let mut element = Element::default();
+        element.assign(self.version, Precedence::Latest, Vec::new());
+        // The deletion that came with the write accounts for the removal.
+        element.removed_at = Timestamp(0);
+        element
+    }
+}
+
+/// The metadata of a key itself. `SET` changes all three parts, so they share a record.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Head {
+    /// Set if the key was given a whole collection. This field is first, so that it is cheap to decode.
+    pub(crate) fill: Option<Fill>,
+    /// Each region's last deletion of the whole key.
+    pub(crate) cleared: Vector,
+    pub(crate) string: Element,
+    pub(crate) expiry: Element,
+}
+
+impl Head {
+    /// Each region's last change of any part.
+    pub(crate) fn changed(&self) -> Vector {
+        let mut changed = self.cleared;
+        changed.merge(&self.string.changed);
+        changed.merge(&self.expiry.changed);
+        changed
+    }
+
+    pub(crate) fn collect(&mut self, stable: Timestamp) {
+        self.cleared.collect(stable);
+        self.fill.take_if(|fill| fill.version.time <= stable);
+        self.string.collect(Kind::String, stable);
+        self.string.strip();
+        self.expiry.collect(Kind::Expiry, stable);
+        self.expiry.strip();
+    }
+}
+
+/// A database, a key, and a field or member unless the record is the key's head.
+type Address<'a> = (u16, &'a Bytes, Option<(Kind, &'a Bytes)>);
+
+/// An encoded address, the versions of the last changes, and a [`Head`] or an [`Element`].
+///
+/// Records compare by address. Those of one key are adjacent, with the head first.
+#[derive(Debug, Clone)]
+pub struct Record {
+    /// Of the key. It decides most comparisons without a cache miss.
+    hash: u32,
+    address_len: u32,
+    bytes: Arc<[u8]>,
+}
+
+impl Record {
+    fn new(key: &KeyName, name: Option<&Name>, changed: Vector, body: &impl Serialize) -> Record {
+        let member = name.map(|name| (name.kind, Bytes::new(&name.member)));
+        let names_len = key.name.len() + name.map_or(0, |name| name.member.len());
+        let mut bytes = Vec::with_capacity(names_len + BODY_CAPACITY);
+        let address: Address<'_> = (key.db, Bytes::new(&key.name), member);
+        encode(&address, &mut bytes);
+        let address_len = bytes.len() as u32;
+        if !changed.is_empty() {
+            encode(&(changed, body), &mut bytes);
+        }
+        Record { hash: xxh3_64(&key.name) as u32, address_len, bytes: bytes.into() }
+    }
+
+    /// A record with only an address. Inserting it removes the record there.
+    pub(crate) fn vacant(key: &KeyName, name: Option<&Name>) -> Record {
+        Record::new(key, name, Vector::default(), &())
+    }
+
+    pub(crate) fn of_head(key: &KeyName, mut head: Head) -> Record {
+        head.string.strip();
+        head.expiry.strip();
+        Record::new(key, None, head.changed(), &head)
+    }
+
+    pub(crate) fn of_member(key: &KeyName, name: &Name, mut element: Element) -> Record {
+        element.strip();
+        let changed = std::mem::take(&mut element.changed);
+        Record::new(key, Some(name), changed, &element)
+    }
+
+    /// Checks the bytes completely, so that the accessors cannot fail.
+    fn decode(bytes: &[u8]) -> Result<Record, Error> {
+        let ((_, key, member), body) = postcard::take_from_bytes::<Address<'_>>(bytes)?;
+        let is_valid = match member {
+            _ if body.is_empty() => true,
+            None => {
+                let (_, head) = postcard::from_bytes::<(Vector, Head)>(body)?;
+                head.string.has_valid_runs(Kind::String) && head.expiry.runs.is_empty()
+            }
+            Some((kind, _)) => {
+                let (_, element) = postcard::from_bytes::<(Vector, Element)>(body)?;
+                kind > Kind::String && element.has_valid_runs(kind)
+            }
+        };
+        let address_len = (bytes.len() - body.len()) as u32;
+        let record = Record { hash: xxh3_64(key) as u32, address_len, bytes: bytes.into() };
+        if !is_valid || record.changed().latest().0 >> TIMESTAMP_BITS != 0 {
+            return Err(Error::Damaged("invalid record".to_owned()));
+        }
+        Ok(record)
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.bytes.len()
+    }
+
+    fn address_bytes(&self) -> &[u8] {
+        &self.bytes[..self.address_len as usize]
+    }
+
+    fn address(&self) -> Address<'_> {
+        postcard::from_bytes(self.address_bytes()).expect("the record was checked")
+    }
+
+    /// Decodes the start of what follows the address. A vacant record has nothing there.
+    fn body<T: Default + for<'a> Deserialize<'a>>(&self) -> T {
+        postcard::from_bytes(&self.bytes[self.address_len as usize..]).unwrap_or_default()
+    }
+
+    pub(crate) fn key(&self) -> KeyName {
+        let (db, name, _) = self.address();
+        KeyName { db, name: name.to_vec() }
+    }
+
+    pub(crate) fn has_same_key(&self, other: &Record) -> bool {
+        let key = |(db, name, _)| (db, name);
+        self.hash == other.hash && key(self.address()) == key(other.address())
+    }
+
+    pub(crate) fn changed(&self) -> Vector {
+        self.body()
+    }
+
+    /// The versions, and the number of elements that the record stands for.
+    pub(crate) fn summary(&self) -> (Vector, usize) {
+        let (_, _, member) = self.address();
+        if member.is_some() {
+            return (self.changed(), 1);
+        }
+        let (changed, fill): (Vector, Option<Fill>) = self.body();
+        (changed, fill.map_or(1, |fill| fill.len.min(u32::MAX as usize)))
+    }
+
+    pub(crate) fn head(&self) -> Head {
+        let (_, head): (Vector, Head) = self.body();
+        head
+    }
+
+    /// The contents, unless this is a head.
+    pub(crate) fn member(&self) -> Option<(Name, Element)> {
+        let (_, _, member) = self.address();
+        let (kind, member) = member?;
+        let (changed, element): (Vector, Element) = self.body();
+        Some((Name::new(kind, member), Element { changed, ..element }))
+    }
+
+    pub(crate) fn collected(&self, stable: Timestamp) -> Record {
+        if let Some((name, mut element)) = self.member() {
+            element.collect(name.kind, stable);
+            return Record::of_member(&self.key(), &name, element);
+        }
+        let mut head = self.head();
+        head.collect(stable);
+        Record::of_head(&self.key(), head)
+    }
+}
+
+impl Ord for Record {
+    fn cmp(&self, other: &Record) -> Ordering {
+        self.hash.cmp(&other.hash).then_with(|| self.address_bytes().cmp(other.address_bytes()))
+    }
+}
+
+impl PartialOrd for Record {
+    fn partial_cmp(&self, other: &Record) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl PartialEq for Record {
+    fn eq(&self, other: &Record) -> bool {
+        self.cmp(other).is_eq()
+    }
+}
+
+impl Eq for Record {}
+
+impl Serialize for Record {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_bytes(&self.bytes)
+    }
+}
+
+impl<'de> Deserialize<'de> for Record {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Record, D::Error> {
+        Record::decode(<&[u8]>::deserialize(deserializer)?).map_err(serde::de::Error::custom)
+    }
+}
