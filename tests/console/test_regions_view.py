@@ -1,5 +1,6 @@
 """The console's view of two regions."""
 
+from support.active import active_regions
 from support.browser import assert_accessible
 from support.harness import HOST
 from support.regions import disconnected, two_regions
@@ -18,3 +19,15 @@ def test_roles_lag_and_a_failed_link_are_shown(folder, console, chromium):
         page.get_by_role("region", name="Shards of the primary").get_by_text("unknown").wait_for(state="detached")
         with disconnected(east, west):
             page.get_by_role("region", name="Shards of the primary").get_by_text("unknown").wait_for()
+
+
+def test_active_regions_show_their_metadata_and_conflicts(folder, console, chromium):
+    with active_regions(folder, (0, 0)) as (east, west), chromium.page() as page:
+        page.goto(f"http://{HOST}:{console(*west.nodes).port}/console/#regions")
+        for region in (west, east):
+            shards = page.get_by_role("region", name=f"Shards of {region.name}")
+            for text in (region.nodes[0].address, "Lag", "Metadata", "Conflicts"):
+                shards.get_by_text(text).wait_for()
+        assert_accessible(page, "regions")
+        with disconnected(east, west):
+            page.get_by_text("cannot reach the other region").wait_for()

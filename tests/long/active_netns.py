@@ -9,6 +9,8 @@ import pytest
 from long.regions_netns import LOSS_PERCENT, SEED, cut, freeze, kill, reshard, restart
 from support import shards
 from support.active import Load, active_regions, settle
+from support.harness import eventually
+from support.regions import two_regions
 from support.wires import distant_sites
 
 pytestmark = pytest.mark.timeout(3600)
@@ -74,3 +76,20 @@ def test_regions_converge_after_losing_data(folder):
         for region in regions:
             load.check_counters(region)
         assert copied > 0
+
+
+def test_a_huge_key_causes_no_failover(folder):
+    members = 3_000_000
+    add = "for n = ARGV[1], ARGV[1] + 99999 do redis.call('SADD', KEYS[1], n) end"
+    with two_regions(folder, follow=False, replicas=1) as (east, west):
+        masters = east.masters() + west.masters()
+        for first in range(0, members, 100_000):
+            masters[0].call("EVAL", add, 1, "{a}old", first)
+        west.run("join", "--peer", east.source)
+        west.call("RENAME", "{a}old", "{a}new")
+        eventually(lambda: east.call("SCARD", "{a}new") == members, "the new key", 120)
+        east.call("DEL", "{a}new")
+        eventually(lambda: not any(node.call("DBSIZE") for node in east.nodes + west.nodes), "the deletion", 120)
+        settle(east, west)
+        assert east.masters() + west.masters() == masters
+        assert not any("is stuck" in master.log for master in masters)

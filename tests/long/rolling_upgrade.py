@@ -179,3 +179,26 @@ def test_an_upgraded_cluster_is_followed_and_unfollowed(folder, is_before_0_3):
         digests = west.digests()
         restart(new, new)
         assert east.digests() == digests and contents() == [[b"old", b"followed"]] * 200
+
+
+def test_join_waits_for_the_last_old_member(folder, is_before_0_3):
+    if is_before_0_3:
+        pytest.skip("the old version has no region-port")
+    if subprocess.run([os.environ["OLD"], "cluster", "join", "--help"], capture_output=True).returncode == 0:
+        pytest.skip("the old version has active regions")
+    authority = certificates.Authority(pathlib.Path(folder) / "ca")
+    east, west = (Region(folder, name, authority, options=("--appendonly", "yes")) for name in ("east", "west"))
+    members = [(region, process) for region in (west, east) for process in region.nodes + region.sentinels]
+    new = east.nodes[0].command[0]
+    for _, process in members:
+        process.command[0] = os.environ["OLD"]
+    with east, west:
+        east.call("SET", "key", "old")
+        for region, process in members:
+            assert "feature active-active" in west.refusal("join", "--peer", east.source)
+            process.stop()
+            process.command[0] = new
+            process.start()
+            region.wait_healthy()
+        eventually(lambda: west.run("join", "--peer", east.source), "the join")
+        assert west.call("GET", "key") == b"old"

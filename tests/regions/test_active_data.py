@@ -120,12 +120,16 @@ def test_no_other_way_leads_to_data_that_cannot_merge(regions, folder):
                     ("MIGRATE", harness.HOST, plain.node.port, "numbers", 0, 1000),
                     ("FT.ADD", "index", "refused", 1, "FIELDS", "a", 1)]:
         assert is_refusal(east.call(*command)), command
+    error = harness.run_binary("migrate", "--from", plain.node.address, "--to", east.node.address, "--replace",
+                               cwd=folder)[2]
+    assert "migrate is not supported" in " ".join(error.split())
     plain.node.kill()
     replies = east.pipeline([("MULTI",), ("SET", "refused", 1), ("RPUSH", "list", 1), ("EXEC",)])
     assert replies[-1].startswith(b"EXECABORT")
     assert east.pipeline([("EXISTS", "refused"), ("EXISTS", "numbers")]) == [0, 1]
-    target = [folder / "backup", "--cluster", east.node.address]
+    target = [f"{folder}/backup", "--cluster", east.node.address]
     assert harness.run_binary("backup", *target)[0] == 0
+    assert "active-active" in harness.run_binary("drill", "--fault", "kill", *target[1:])[2]
     for options in ([], ["--replace"]):
         assert "cluster leave" in " ".join(harness.run_binary("restore", *target, *options)[2].split())
     for command in (["switch"], ["unfollow"], ["follow", "--source", regions[1].source]):

@@ -292,6 +292,11 @@ impl Migration<'_> {
         let mut definitions = self.catalog.definitions();
         let access = self.target_access();
         let mut cluster = Cluster::connect(&access, self.options.target.replace)?;
+        // The source may write any type, or flush, at any time.
+        anyhow::ensure!(
+            !cluster.is_active_region(),
+            "slotward migrate is not supported with active-active replication: migrate first, then join the other region"
+        );
         preflight::adapt_definitions(&mut cluster, &mut definitions)?;
         definitions.verify(dataset, &self.scratch)?;
         let memory =

@@ -18,42 +18,44 @@ import { Table } from '../parts/table.js';
  *   active?: ActiveStatus}} Status
  */
 
+/**
+ * @template Row
+ * @typedef {import('../parts/table.js').Column<Row>} Column
+ */
+
 const REFRESH_MS = 1000;
 
-/** @type {import('../parts/table.js').Column<{shard: string, address: string}>[]} */
+/** @type {Column<{shard: string, address: string}>[]} */
 const COLUMNS = [
   { title: 'Shard', cell: ({ shard }) => shard, by: ({ shard }) => shard, wide: true },
   { title: 'Master', cell: ({ address }) => html`<span class="mono">${address}</span>`, spare: true },
 ];
 
-/** @type {import('../parts/table.js').Column<{lagMs: number?}>} */
+/** @type {Column<{lagMs: number?}>} */
 const LAG = { title: 'Lag', cell: ({ lagMs }) => (lagMs === null ? 'unknown' : duration(lagMs)), by: ({ lagMs }) => lagMs ?? Number.MAX_VALUE, number: true };
 
 /** One region's state. */
 class Side {
-  /** @type {Table<Master>} */
-  #follower = new Table('Shards of the follower', [
+  #follower = new Table('Shards of the follower', /** @type {Column<Master>[]} */ ([
     ...COLUMNS,
     { title: 'Slots following', cell: ({ progress, slots }) => `${count(progress.streaming)} of ${count(slots)}`, number: true },
     { title: 'Slots to copy', cell: ({ progress }) => count(progress.copying), number: true, spare: true },
     LAG,
-  ]);
-  /** @type {Table<Master>} */
-  #primary = new Table('Shards of the primary', [
+  ]));
+  #primary = new Table('Shards of the primary', /** @type {Column<Master>[]} */ ([
     ...COLUMNS,
     { title: 'Links', cell: ({ links }) => count(links), number: true },
     { title: 'Region log', cell: ({ logBytes, logSeconds }) => `${size(logBytes)}, ${duration(logSeconds * 1000)}`, number: true, spare: true },
     { title: 'Unsent', cell: ({ links, behindBytes }) => (links ? size(behindBytes) : 'unknown'), by: ({ behindBytes }) => behindBytes, number: true },
-  ]);
-  /** @type {Table<ActiveMaster>} */
-  #active = new Table('Shards of an active region', [
+  ]));
+  #active = new Table('Shards of an active region', /** @type {Column<ActiveMaster>[]} */ ([
     ...COLUMNS,
     { title: 'Slots receiving', cell: ({ receiving, slots }) => `${count(receiving)} of ${count(slots)}`, number: true },
     { title: 'Slots to copy', cell: ({ copying }) => count(copying), number: true, spare: true },
     LAG,
     { title: 'Metadata', cell: ({ metadataBytes }) => size(metadataBytes), by: ({ metadataBytes }) => metadataBytes, number: true },
     { title: 'Conflicts', cell: ({ conflicts }) => count(conflicts), by: ({ conflicts }) => conflicts, number: true },
-  ]);
+  ]));
 
   /** @param {string[]} options */
   constructor(...options) {
@@ -73,7 +75,8 @@ class Side {
   render() {
     const active = this.status.value?.active;
     if (active?.region) {
-      const { phase } = active.region;
+      const { name, phase } = active.region;
+      this.#active.label = `Shards of ${name}`;
       return this.status.render(() => html`
         <p><span class="tag">${phase}</span></p>
         ${active.masters.map(({ shard, error }) => (error ? html`<p class="note">${shard}: ${error}</p>` : nothing))}

@@ -440,7 +440,8 @@ fn status_json() {
             "common-deltas",
             "open-slots",
             "member-auth",
-            "regions"
+            "regions",
+            "active-active"
           ],
           "group": "00000000000000000000000000000007",
           "leader": "10.0.0.9:26371",
@@ -499,7 +500,8 @@ fn status_json() {
                     "common-deltas",
                     "open-slots",
                     "member-auth",
-                    "regions"
+                    "regions",
+                    "active-active"
                   ],
                   "history_epoch": 3,
                   "id": "0101010101010101010101010101010101010101",
@@ -534,7 +536,8 @@ fn status_json() {
                     "common-deltas",
                     "open-slots",
                     "member-auth",
-                    "regions"
+                    "regions",
+                    "active-active"
                   ],
                   "history_epoch": 3,
                   "id": "0202020202020202020202020202020202020202",

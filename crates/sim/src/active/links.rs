@@ -241,7 +241,7 @@ impl World {
             }
             let address = (key.clone(), Name::EXPIRY);
             let had_it = |side: &&Knowledge| side.values(&self.writes).get(&address) == Some(&at);
-            let is_missing = expected.get(&address).is_none();
+            let is_missing = !expected.contains_key(&address);
             if at.is_finite() && is_missing && sides.iter().any(had_it) {
                 let action = Action::Assign(at, Precedence::Latest);
                 merged.add(

@@ -69,6 +69,10 @@ impl<'a> Cluster<'a> {
         Ok(Cluster { access, topology, masters, owners })
     }
 
+    pub(crate) fn is_active_region(&self) -> bool {
+        self.masters.iter().any(Master::is_active_region)
+    }
+
     /// The current and the former replication id of the first shard. They identify the target across a failover.
     pub(super) fn repl_ids(&self) -> [String; 2] {
         ["master_replid", "master_replid2"]

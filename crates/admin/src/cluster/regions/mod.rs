@@ -76,11 +76,12 @@ fn call(access: &Access, arguments: &[&str]) -> anyhow::Result<String> {
 }
 
 fn call_within(access: &Access, arguments: &[&str], timeout: Duration) -> anyhow::Result<String> {
+    let feature = if arguments[0] == "JOINREGION" { "active-active" } else { "regions" };
     let (_, address) = access.connect_any()?;
     access.connect_with_timeout(&address, timeout)?.text(&[&["SLOTWARD"], arguments].concat()).map_err(
         |error| match error {
             ClientError::ErrorReply(address, text) if KnownError::Unsupported.matches(&text) => anyhow!(
-                "{address} is not a data node with the feature regions: name a node, or upgrade it"
+                "{address} is not a data node with the feature {feature}: name a node, or upgrade it"
             ),
             ClientError::ErrorReply(_, text) if ErrorCode::of(&text) == ErrorCode::Generic => {
                 anyhow!("{}", &text[4..])

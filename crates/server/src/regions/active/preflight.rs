@@ -1,6 +1,7 @@
 //! The checks before `join` changes anything.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use anyhow::{Context, bail, ensure};
 use slotward_commands::is_mergeable;
@@ -45,6 +46,11 @@ pub(super) async fn check_region(
         );
     }
     let facts = pairing::region_facts(node).await?;
+    // An older leader would append the membership without understanding it.
+    ensure!(
+        node.regions.active.is_supported.load(Ordering::Relaxed),
+        "not all of its sentinels have the feature active-active: upgrade them"
+    );
     let mut checks = JoinSet::new();
     for member in members::all(node) {
         let node = node.clone();

@@ -271,7 +271,14 @@ impl Session {
         if has_advanced && status.receiving == status.slots {
             *regions.stats.link_error.lock() = None;
         }
-        *regions.active.status.lock() = status;
+        let copying = status.copying;
+        match (std::mem::replace(&mut *regions.active.status.lock(), status).copying, copying) {
+            (0, 1..) => tracing::info!(
+                "Copying {copying} slots from the other region, which has data that they lack"
+            ),
+            (1.., 0) => tracing::info!("No slots are left to copy from the other region"),
+            _ => {}
+        }
         true
     }
 }

@@ -1,12 +1,13 @@
 //! The node's state for active-active replication (docs/internals/active-active.md).
 
-use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwapOption;
 use parking_lot::Mutex;
 use slotward_crdt::{Identity, Metadata, RegionId, RegionSet, Timestamp};
 use slotward_regions::active::{ActiveMaster, Membership};
+use slotward_topology::Features;
 use slotward_types::UnixMillis;
 
 /// The RDB auxiliary field with a note. It occurs once per note.
@@ -25,6 +26,8 @@ pub(crate) fn identity(membership: &Membership) -> Identity {
 pub(crate) struct ActiveState {
     /// The membership in effect on this node.
     pub(crate) membership: ArcSwapOption<Membership>,
+    /// Whether all sentinels have the feature `active-active`.
+    pub(crate) is_supported: AtomicBool,
     /// Allocated on first use.
     metadata: OnceLock<Metadata>,
     /// The latest time that the other region would accept, in Unix milliseconds (rule 15).
@@ -41,6 +44,10 @@ pub(crate) struct ActiveState {
 }
 
 impl ActiveState {
+    pub(crate) fn set_features(&self, of_sentinels: Features) {
+        self.is_supported.store(of_sentinels.includes(Features::ACTIVE_ACTIVE), Ordering::Relaxed);
+    }
+
     pub(crate) fn membership(&self) -> Option<Arc<Membership>> {
         self.membership.load_full()
     }
