@@ -90,6 +90,11 @@ def test_every_setting_in_the_compose_file_exists_and_ports_agree():
                    if word.startswith("--")}
         for option in options:
             assert option.removeprefix("--") in SETTINGS, f"{name}: {option}"
+        if "networks" in service:
+            # A node of an active region is reached only from inside, by a name that outlasts a cut of the link.
+            assert "ports" not in service and name == service["hostname"], name
+            assert options["--announce-ip"] in service["networks"][options["--region-name"]]["aliases"], name
+            continue
         published = [port.split(":") for port in service["ports"]]
         assert all(address == "127.0.0.1" for address, _, _ in published), f"{name}: no password"
         if "--port" in options:

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
 use slotward_commands::is_mergeable;
@@ -20,6 +21,8 @@ use crate::regions::{dial, members, pairing};
 
 /// Buckets scanned per acquisition of a slot's lock.
 const BUCKETS_PER_LOCK: usize = 128;
+/// Sentinels that have just started report no features at first, which looks like an old version.
+const FEATURES_TIMEOUT: Duration = Duration::from_secs(10);
 /// How an older version reports a request that it does not know.
 const UNKNOWN_REQUEST: &str = "damaged block";
 
@@ -46,11 +49,7 @@ pub(super) async fn check_region(
         );
     }
     let facts = pairing::region_facts(node).await?;
-    // An older leader would append the membership without understanding it.
-    ensure!(
-        node.regions.active.is_supported.load(Ordering::Relaxed),
-        "not all of its sentinels have the feature active-active: upgrade them"
-    );
+    check_sentinels(node).await?;
     let mut checks = JoinSet::new();
     for member in members::all(node) {
         let node = node.clone();
@@ -70,6 +69,19 @@ pub(super) async fn check_region(
         "slots are being moved key by key: finish that with redis-cli --cluster fix"
     );
     Ok(facts)
+}
+
+/// An older leader would append the membership without understanding it.
+async fn check_sentinels(node: &Node) -> anyhow::Result<()> {
+    let deadline = Instant::now() + FEATURES_TIMEOUT;
+    while !node.regions.active.is_supported.load(Ordering::Relaxed) {
+        ensure!(
+            Instant::now() < deadline,
+            "not all of its sentinels have the feature active-active: upgrade them"
+        );
+        tokio::time::sleep(crate::regions::TICK).await;
+    }
+    Ok(())
 }
 
 pub(super) async fn check_node(node: &Node, with_keys: bool) -> anyhow::Result<()> {
