@@ -12,7 +12,7 @@ export JEMALLOC_SYS_WITH_LG_PAGE := 16
 endif
 
 .PHONY: help up down status failover check test tests-only fix fmt docs tidy clean build test-tools bench bench-guards \
-	growth ship package test-rules monitoring test-packages test-upgrade test-clients test-s3 conformance torture \
+	growth ship package test-rules monitoring test-packages test-upgrade test-clients test-modules test-s3 conformance torture \
 	fuzz asan asan-build soak drill drill-history far test-regions test-compose test-kubernetes test-image
 
 help:
@@ -32,7 +32,7 @@ help:
 	@echo
 	@echo "Long suites (tests/README.md): torture conformance soak fuzz asan drill far"
 	@echo "  drill-history monitoring test-upgrade test-clients test-s3 test-packages"
-	@echo "  test-regions test-compose test-kubernetes test-image"
+	@echo "  test-modules test-regions test-compose test-kubernetes test-image"
 
 # A local cluster
 
@@ -132,6 +132,9 @@ far: build test-tools
 	@scripts/install.sh far
 	MS=$(or $(MS),150) $(PYTEST) -s tests/long/far_netns.py
 
+test-modules: build test-tools
+	$(PYTEST) tests/long/public_modules.py
+
 test-regions: build test-tools
 	@scripts/install.sh far
 	$(PYTEST) -s tests/long/regions_netns.py tests/long/active_netns.py $(if $(T),-k $(T))
@@ -147,7 +150,7 @@ test-upgrade: build test-tools
 
 test-clients: build test-tools
 	@scripts/install.sh clients
-	unshare -rn sh -c 'ip link set lo up && $(PYTEST) -s tests/long/client_suite.py tests/long/proxy_clients.py'
+	unshare -rn sh -c 'ip link set lo up && $(PYTEST) -s tests/long/client_suite.py tests/long/proxy_clients.py tests/long/active_clients.py'
 
 test-s3: build test-tools
 	@scripts/install.sh s3
@@ -192,7 +195,9 @@ asan-build:
 	RUSTC_BOOTSTRAP=1 RUSTFLAGS=-Zsanitizer=address cargo build --locked --profile asan --target $(HOST_TRIPLE) -p slotward --features asan
 
 # Scripts measure their stack by the addresses of locals, which detect_stack_use_after_return would move to the heap.
+# One test makes a module request more memory than exists.
 asan: asan-build
 	@scripts/install.sh test
-	ASAN_OPTIONS=detect_leaks=0:detect_stack_use_after_return=0 BINARY=$(CURDIR)/target/$(HOST_TRIPLE)/asan/slotward \
-		.venv/bin/python -m pytest --timeout 3600 tests/commands/test_contexts.py tests/commands/test_routes.py
+	ASAN_OPTIONS=detect_leaks=0:detect_stack_use_after_return=0:allocator_may_return_null=1 \
+		BINARY=$(CURDIR)/target/$(HOST_TRIPLE)/asan/slotward \
+		.venv/bin/python -m pytest --timeout 3600 tests/commands/test_contexts.py tests/commands/test_routes.py tests/modules

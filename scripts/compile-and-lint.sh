@@ -7,7 +7,7 @@ set -eu
 
 clippy-driver "$@"
 
-# rustdoc takes the compiler's arguments, except for those that name the outputs.
+# rustdoc takes the compiler's arguments, except for those that name the outputs or native libraries.
 shift
 arguments=()
 source=""
@@ -15,6 +15,7 @@ while [ $# -gt 0 ]; do
     case "$1" in
     --test) exit 0 ;;
     --emit=*) ;;
+    -l) shift ;;
     --out-dir) out_dir=$2 && shift ;;
     *src/lib.rs | *src/main.rs) source=$1 ;;
     *) arguments+=("$1") ;;

@@ -70,6 +70,8 @@ need_test() {
     need ip iproute2
     need shellcheck shellcheck
     need age age
+    # For the Rust SDK of the example module.
+    ls /usr/lib/llvm-*/lib/libclang.so* >/dev/null 2>&1 || [ -n "${LIBCLANG_PATH:-}" ] || need clang libclang-dev
     need docker-compose docker-compose
     [ -n "${CHROMIUM:-}" ] || command -v google-chrome >/dev/null 2>&1 || need chromium "chromium fonts-liberation"
     python3 -c 'import ensurepip, venv' >/dev/null 2>&1 || missing="$missing python3-venv"
@@ -220,6 +222,7 @@ test_tools() {
     venv tests/requirements.txt
     newest_redis
     cargo_deny
+    cargo fetch --quiet --locked --manifest-path examples/modules/rust/Cargo.toml
     helm_tool
     unpack promtool prometheus
     unpack prometheus-redis-exporter prometheus-redis-exporter

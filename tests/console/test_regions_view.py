@@ -30,4 +30,4 @@ def test_active_regions_show_their_metadata_and_conflicts(folder, console, chrom
                 shards.get_by_text(text).wait_for()
         assert_accessible(page, "regions")
         with disconnected(east, west):
-            page.get_by_text("cannot reach the other region").wait_for()
+            page.get_by_text("cannot reach region east").wait_for()

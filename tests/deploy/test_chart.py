@@ -33,6 +33,7 @@ SETTINGS = {
                "affinity": {"nodeAffinity": {}}, "priorityClassName": "high", "podLabels": {"a": "b"},
                "podAnnotations": {"c": "d"}, "image": {"pullSecrets": ["registry"], "tag": "1.2.3"}},
     "a region": {"region": {"name": "east", "secretName": "regions", "announce": "east.example.com:7443",
+                            "join": "west.example.com:7443",
                             "service": {"type": "LoadBalancer", "annotations": {"scheme": "internal"}}}},
     "without limits": {"resources": {"limits": None, "requests": None}},
     "for those who come from Bitnami": yaml.safe_load((CHART / "examples/from-bitnami.yaml").read_text()),

@@ -1,6 +1,7 @@
-"""Active regions with 12 workers, a round trip of 150 ms and 1 % packet loss: `make test-regions`."""
+"""Three active regions with 12 workers. West has a round trip of 150 ms and 1 % packet loss: `make test-regions`."""
 
 import contextlib
+import itertools
 import random
 import time
 
@@ -8,9 +9,9 @@ import pytest
 
 from long.regions_netns import LOSS_PERCENT, SEED, cut, freeze, kill, reshard, restart
 from support import shards
-from support.active import Load, active_regions, settle
+from support.active import NAMES, Load, active_regions, drive, settle
 from support.harness import eventually
-from support.regions import two_regions
+from support.regions import separated, two_regions
 from support.wires import distant_sites
 
 pytestmark = pytest.mark.timeout(3600)
@@ -18,16 +19,19 @@ pytestmark = pytest.mark.timeout(3600)
 
 @contextlib.contextmanager
 def world(folder, *options):
-    with distant_sites(150) as (sites, wire):
+    with distant_sites(150, NAMES[:3]) as (sites, wire):
         wire.set("loss", LOSS_PERCENT)
-        with active_regions(folder, (3, 2), sites=sites, replicas=1, options=(*options, "--io-threads", 12)) as regions:
-            yield list(regions), wire
+        # Frequent rewrites also bound the log that a restarted node replays while the others keep the cores busy.
+        options = (*options, "--io-threads", 12, "--auto-aof-rewrite-min-size", "8mb")
+        with active_regions(folder, (2, 2, 1), sites=sites, replicas=1, options=options) as regions:
+            yield regions, wire
 
 
 def inject(faults, regions, wire):
     """Injects each fault in each region, with and without a partition. Yields after each."""
     rng = random.Random(SEED)
-    rounds = [(fault, region, is_cut) for fault in faults for region in regions for is_cut in (False, True)]
+    rounds = [(fault, region, is_cut) for fault in faults for region in regions for is_cut in (False, True)
+              if fault is not reshard or region.master_count > 1]
     rng.shuffle(rounds)
     for fault, region, is_cut in rounds:
         print(f"{fault.__name__} in {region.name}{', link cut' * is_cut}", flush=True)
@@ -42,17 +46,54 @@ def inject(faults, regions, wire):
 def test_in_sync_mode_loses_nothing_and_copies_nothing(folder):
     with world(folder, *shards.DURABLE) as (regions, wire):
         # This resets the counters of copied slots.
-        with regions[1].inside():
-            restart(regions[1], None)
-        regions[1].wait_healthy()
-        with Load(regions).running(clients=4) as load:
+        for region in regions[1:]:
+            with region.inside():
+                restart(region, None)
+            region.wait_healthy()
+        with Load(regions).running(clients=2) as load:
             for _ in inject([kill, freeze, reshard, restart], regions, wire):
                 assert not any(count for region in regions for count in region.infos("slots_copied"))
         settle(*regions)
         for region in regions:
             load.check(region)
         regions[0].run("verify")
+        load.check_jobs(regions[1])
         print(f"{sum(map(len, load.counted.values()))} increments and {len(load.deleted)} deletions were acknowledged")
+
+
+def test_a_region_is_removed_while_all_three_write(folder):
+    with world(folder, *shards.DURABLE) as (regions, wire):
+        east, west, north = regions
+        load, doomed = Load([east, north]), Load([west])
+        doomed.numbers = load.numbers
+        with load.running(clients=2):
+            with doomed.running(clients=2):
+                time.sleep(10)
+                east.run("leave", "--region", "west", "--force")
+                time.sleep(3)
+            west.run("leave", "--force")
+            west.run("join", "--peer", north.source, "--replace")
+        load.regions = regions
+        with load.running(clients=2), cut(wire):
+            time.sleep(10)
+        settle(*regions)
+        load.check(west)
+        load.check_jobs(west)
+
+
+def test_five_regions_converge_over_a_chain_of_links(folder):
+    with active_regions(folder, (1,) * 5, options=shards.DURABLE) as regions:
+        shortcuts = set(itertools.combinations(regions, 2)) - set(itertools.pairwise(regions))
+        with separated(*shortcuts):
+            with Load(regions, pause_s=0.05).running() as load:
+                restart(regions[0], None)
+                drive(regions[0], [("SET", "far", 1)])
+                eventually(lambda: regions[-1].call("EXISTS", "far"), "a write over four links", 120)
+                time.sleep(5)
+            settle(*regions)
+        regions[0].run("verify")
+        load.check(regions[-1])
+        load.check_jobs(regions[-1])
 
 
 def fall_back(region, rng):
@@ -69,7 +110,7 @@ def fall_back(region, rng):
 def test_regions_converge_after_losing_data(folder):
     with world(folder) as (regions, wire):
         copied = 0
-        with Load(regions).running(clients=4) as load:
+        with Load(regions).running(clients=2) as load:
             for _ in inject([kill, fall_back, fall_back, reshard], regions, wire):
                 copied = max(copied, sum(regions[0].infos("slots_copied")))
         settle(*regions)

@@ -11,7 +11,8 @@ import threading
 import pytest
 import redis
 
-from support import certificates, harness
+from support import certificates, harness, shards
+from support.active import drive, settle
 from support.command_table import Client
 from support.harness import eventually, run_binary
 from support.regions import Region, wait_equal
@@ -202,3 +203,32 @@ def test_join_waits_for_the_last_old_member(folder, is_before_0_3):
             region.wait_healthy()
         eventually(lambda: west.run("join", "--peer", east.source), "the join")
         assert west.call("GET", "key") == b"old"
+
+
+def test_active_regions_enable_new_types_after_the_last_upgrade(folder):
+    usage = subprocess.run([os.environ["OLD"], "cluster", "join", "--help"], capture_output=True, text=True)
+    if usage.returncode != 0 or "--if-independent" in usage.stdout:
+        pytest.skip("the old version does not have merge version 1")
+    authority = certificates.Authority(pathlib.Path(folder) / "ca")
+    east, west = (Region(folder, name, authority, replicas=1, options=shards.DURABLE) for name in ("east", "west"))
+    members = [(region, process) for region in (west, east) for process in region.nodes + region.sentinels]
+    new = east.nodes[0].command[0]
+    for _, process in members:
+        process.command[0] = os.environ["OLD"]
+    with east, west:
+        subprocess.run([os.environ["OLD"], "cluster", "join", "--cluster", west.nodes[0].address,
+                        "--peer", east.source], check=True)
+        for region, process in members:
+            for writer in (east, west):
+                drive(writer, [("INCR", "counter"), ("HINCRBY", "hash", "field", 1)])
+                assert b"not supported with active-active" in writer.call("RPUSH", "list", 1)
+            process.stop()
+            process.command[0] = new
+            process.start()
+            region.wait_healthy()
+            settle(east, west)
+        for writer in (east, west):
+            drive(writer, [("RPUSH", "list", writer.name)])
+        settle(east, west)
+        assert west.call("LLEN", "list") == 2 and int(west.call("GET", "counter")) == 2 * len(members)
+        assert not any(east.infos("slots_copied") + west.infos("slots_copied"))

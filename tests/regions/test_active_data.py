@@ -2,6 +2,7 @@
 
 import itertools
 import json
+import random
 import time
 
 import pytest
@@ -15,6 +16,7 @@ from support.resp import Error
 
 REFUSAL = b" is not supported with active-active replication"
 SOON, LATER = 33177117420, 43177117420
+DOCUMENT = """JSON.SET K . '{"a":{"y":2,"x":1},"l":[]}'"""
 # The setup, the writes in east, the later ones in west, a read, and its result. K is the case's key.
 CONFLICTS = {
     "the later string wins": ("", "SET K east", "SET K west", "GET K", b"west"),
@@ -42,6 +44,23 @@ CONFLICTS = {
     "nor count in a new window": ("", "INCRBY K 100; PEXPIRE K 1", f"INCR K; EXPIREAT K {SOON}", "GET K", b"1"),
     "a hash beats a string": ("", "HSET K a 1", "SET K v", "HKEYS K", [b"a"]),
     "RENAME moves what it saw": ("SADD K a", "SADD K b", "RENAME K K2", "SDIFF K2 K", [b"a"]),
+    "the longer field TTL wins": ("HSET K a 1", f"HEXPIREAT K {LATER} FIELDS 1 a", f"HEXPIREAT K {SOON} FIELDS 1 a",
+                                  "HEXPIRETIME K FIELDS 1 a", [LATER]),
+    "a field's TTL goes with its value": ("", "HSETEX K PX 1 FIELDS 1 a 1", "HSET K a 2", "HGET K a", b"2"),
+    "an expired field is gone": ("HSET K b 1", "HSETEX K PX 1 FIELDS 1 a 100", "HINCRBY K a 7", "HGET K a", b"7"),
+    "a surviving member keeps its TTL": (f"ZADDEX K EXAT {SOON} MEMBERS 1 1 m", "ZINCRBY K 1 m", "ZREM K m",
+                                         "ZEXPIRETIME K MEMBERS 1 m", [SOON]),
+    "HyperLogLogs unite": ("PFADD K a", "PFADD K b c", "PFADD K c d", "PFCOUNT K", 4),
+    "nested members merge": (DOCUMENT, "JSON.SET K .a.x 5", """JSON.MERGE K . '{"a":{"y":6}}'""", "JSON.GET K",
+                             b'{"a":{"y":6,"x":5},"l":[]}'),
+    "JSON integers add up": (DOCUMENT, "JSON.NUMINCRBY K .a.x 5", "JSON.NUMINCRBY K .a.x 7", "JSON.GET K .a.x", b"13"),
+    "an array is one value": (DOCUMENT, "JSON.ARRAPPEND K .l 1", "JSON.ARRAPPEND K .l 2", "JSON.GET K .l", b"[2]"),
+    "a member keeps its object": (DOCUMENT, "JSON.SET K .a.z 5", "DEL K", "JSON.GET K", b'{"a":{"z":5}}'),
+    "all pushes survive": ("RPUSH K m", "LPUSH K a; RPUSH K b c", "LPUSH K x; RPUSH K y", "LRANGE K 0 -1",
+                           b"x a m b c y".split()),
+    "both pop the same element": ("RPUSH K a a b", "LPOP K", "LPOP K", "LRANGE K 0 -1", [b"a", b"b"]),
+    "a push survives DEL": ("RPUSH K a", "RPUSH K b", "DEL K", "LRANGE K 0 -1", [b"b"]),
+    "an entry survives a trim": ("XADD K * n 1", "XADD K * n 2", "XADD K * n 3; XTRIM K MAXLEN 0", "XLEN K", 1),
     "transactions and scripts": ("", "MULTI; INCR K; INCR K; EXEC", "EVAL \"redis.call('INCR','K')\" 0", "GET K", b"3"),
 }
 
@@ -98,12 +117,13 @@ def test_each_command_is_refused_or_reaches_all_nodes(regions):
             refused.add(row.name)
         elif "write" in row.flags:
             allowed.append(script)
-    assert {"lpush", "xadd", "pfadd", "hexpire", "json.set", "ts.add", "bf.add"} <= refused and len(allowed) > 70
+    assert {"linsert", "xsetid", "ts.add", "bf.add"} <= refused and len(allowed) > 130
 
     # The nodes are compared after each step, because a later write could cover up for an earlier one.
     for step in itertools.zip_longest(*allowed):
         for command in filter(None, step):
-            east.run(command)
+            if is_refusal(east.run(command)) and command.row.name == "xadd":
+                east.call("XADD", command.words[1], "*", "field", "value")
         eventually(lambda: len({node.check("DEBUG", "DIGEST") for node in nodes}) == 1 or check_equal(*regions), step)
     settle(*regions)
     assert west.check("DBSIZE") > 50
@@ -112,11 +132,11 @@ def test_each_command_is_refused_or_reaches_all_nodes(regions):
 def test_no_other_way_leads_to_data_that_cannot_merge(regions, folder):
     east, _ = clients(regions)
     plain = Client(harness.node(folder, *DEBUG).start())
-    plain.pipeline([("RPUSH", "list", 1), ("HSETEX", "hash", "EX", 1000, "FIELDS", 1, "a", 1)])
+    plain.check("BF.ADD", "filter", 1)
     east.check("SADD", "numbers", 1)
-    for command in [("FLUSHALL",), ("FLUSHDB",), ("SWAPDB", 0, 1), ("SORT", "numbers", "STORE", "refused"),
-                    *(("RESTORE", "refused", 0, plain.check("DUMP", key)) for key in ("list", "hash")),
-                    ("EVAL", "return redis.call('RPUSH', 'refused', 1)", 0), ("DEBUG", "POPULATE", 1),
+    for command in [("FLUSHALL",), ("FLUSHDB",), ("SWAPDB", 0, 1), ("XADD", "refused", "1-1", "a", 1),
+                    ("RESTORE", "refused", 0, plain.check("DUMP", "filter")),
+                    ("EVAL", "return redis.call('BF.ADD', 'refused', 1)", 0), ("DEBUG", "POPULATE", 1),
                     ("MIGRATE", harness.HOST, plain.node.port, "numbers", 0, 1000),
                     ("FT.ADD", "index", "refused", 1, "FIELDS", "a", 1)]:
         assert is_refusal(east.call(*command)), command
@@ -124,12 +144,11 @@ def test_no_other_way_leads_to_data_that_cannot_merge(regions, folder):
                                cwd=folder)[2]
     assert "migrate is not supported" in " ".join(error.split())
     plain.node.kill()
-    replies = east.pipeline([("MULTI",), ("SET", "refused", 1), ("RPUSH", "list", 1), ("EXEC",)])
+    replies = east.pipeline([("MULTI",), ("SET", "refused", 1), ("BF.ADD", "filter", 1), ("EXEC",)])
     assert replies[-1].startswith(b"EXECABORT")
     assert east.pipeline([("EXISTS", "refused"), ("EXISTS", "numbers")]) == [0, 1]
     target = [f"{folder}/backup", "--cluster", east.node.address]
     assert harness.run_binary("backup", *target)[0] == 0
-    assert "active-active" in harness.run_binary("drill", "--fault", "kill", *target[1:])[2]
     for options in ([], ["--replace"]):
         assert "cluster leave" in " ".join(harness.run_binary("restore", *target, *options)[2].split())
     for command in (["switch"], ["unfollow"], ["follow", "--source", regions[1].source]):
@@ -197,3 +216,133 @@ def test_a_region_rounds_its_own_increments_like_one_server(regions):
         score += increment
         assert float(east.check("ZINCRBY", "rounded", repr(increment), "m")) == score
         eventually(lambda: float(west.check("ZSCORE", "rounded", "m") or 0) == score, "the same score")
+
+
+def random_command(rng):
+    """A write to a list, a document, a stream or fields with TTLs."""
+    def value(depth=2):
+        if depth and rng.random() < 0.6:
+            return {name: value(depth - 1) for name in rng.sample(names, rng.randrange(4))}
+        return rng.choice([1, 2.5, "text", None, [1, {"a": 2}]])
+
+    names = ["a", "b", "", '"]\\\n', "long" * 70]
+    path = "$" + "".join(rng.choice([f"[{json.dumps(rng.choice(names))}]"] * 5 + [".*", "..a", "[1]"])
+                         for _ in range(rng.choice([0, 1, 1, 1, 2, 2, 3])))
+    own, other = (f"{{random}}{rng.randrange(2)}" for _ in range(2))
+    number, kind, end = rng.randrange(30), rng.choice("ljxh"), rng.choice(["LEFT", "RIGHT"])
+    key = own + kind
+    if rng.random() < 0.03:
+        return rng.choice([("DEL", key), ("COPY", key, other + kind, "REPLACE"), ("EXPIREAT", key, SOON)])
+    return rng.choice({
+        "l": [(rng.choice(["LPUSH", "RPUSH"]), key, *rng.choices([*range(30), "slotward:removed0"], k=1 + 2 * number)),
+              ("LMPOP", 1, key, end, "COUNT", 3), ("LREM", key, rng.randrange(-2, 3), number), ("LTRIM", key, 1, 200),
+              ("LSET", key, number, "set"), ("LMOVEM", key, other + kind, end, "LEFT", "COUNT", 2, "OBO")],
+        "j": [(rng.choice(["JSON.SET", "JSON.MERGE", "JSON.ARRAPPEND"]), key, path, json.dumps(value())),
+              ("JSON.MSET", key, path, json.dumps(value()), other + kind, "$.b", 1), ("JSON.NUMINCRBY", key, path, 2),
+              ("JSON.SET", key, "$", json.dumps(value(3)), "NX"), (rng.choice(["JSON.DEL", "JSON.CLEAR"]), key, path)],
+        "x": [("XADD", key, "MAXLEN", "~", 20, "*", number, "x" * 30 * number), ("XADD", key, "*", "a", 1),
+              ("XTRIM", key, "MAXLEN", number, "ACKED"), ("XGROUP", "CREATE", key, number % 2, 0, "MKSTREAM"),
+              ("XREADGROUP", "GROUP", number % 2, "me", "COUNT", 2, *["NOACK"] * (number < 15), "STREAMS", key, ">"),
+              ("XGROUP", "DELCONSUMER", key, number % 2, "me")],
+        "h": [("HSETEX", key, "EXAT", SOON + number, "FIELDS", 1, number % 4, 1), ("HINCRBY", key, number % 4, 1),
+              ("HSET", key, number % 4, 2), (rng.choice(["HPERSIST", "HGETDEL"]), key, "FIELDS", 1, number % 4)],
+    }[kind])
+
+
+def test_random_writes_to_ordered_and_nested_types_converge(regions):
+    def has_converged():
+        return len({tuple(node.check("DEBUG", "DIGEST-VALUE", *keys)) for node in nodes}) == 1
+
+    def deliveries(node):
+        return [(node.call("XINFO", "GROUPS", key), node.call("XPENDING", key, 0)) for key in keys]
+
+    rng, writers = random.Random(1), clients(regions)
+    keys = [f"{{random}}{number}{kind}" for number in range(2) for kind in "ljxh"]
+    nodes = [Client(node) for region in regions for node in region.nodes]
+    for _ in range(60):
+        commands = [random_command(rng) for _ in range(60)]
+        for command in commands:
+            rng.choice(writers).call(*command)
+        eventually(has_converged, commands)
+    eventually(lambda: all(deliveries(nodes[n]) == deliveries(nodes[n + 1]) for n in (0, 2)), "equal deliveries")
+    assert not any("cannot be applied" in node.node.log for node in nodes)
+
+
+def test_a_group_delivers_late_entries_and_skips_acknowledged_ones(regions):
+    def read(client):
+        reply = client.check("XREADGROUP", "GROUP", "group", "me", "STREAMS", "events", ">")
+        return [entry[0] for entry in reply[0][1]] if isinstance(reply, list) else []
+
+    east, west = clients(regions)
+    east.check("XGROUP", "CREATE", "events", "group", "$", "MKSTREAM")
+    eventually(lambda: west.check("EXISTS", "events"), "the empty stream")
+    with disconnected(*regions):
+        pairs = [[client.check("XADD", "events", "*", "n", number) for client in (east, west)] for number in range(150)]
+        early, late = map(list, zip(*pairs))
+        assert read(west) == late
+        west.check("XACK", "events", "group", *late[1:])
+    eventually(lambda: east.check("XLEN", "events") == west.check("XLEN", "events") == 300, "all entries")
+    assert b"yet to deliver" in west.call("XGROUP", "DELCONSUMER", "events", "group", "slotward:late")
+    assert west.check("XINFO", "GROUPS", "events")[0][-1] == len(early)
+    assert read(west) == early
+    assert sorted(read(east)) == sorted([*early, late[0]])
+    assert read(east) == read(west) == []
+    east.check("XACK", "events", "group", *early, late[0])
+    eventually(lambda: west.check("XPENDING", "events", "group")[0] == 0, "the acknowledgements")
+    assert east.check("XINFO", "GROUPS", "events")[0][-1] == west.check("XINFO", "GROUPS", "events")[0][-1] == 0
+    west.check("RESTORE", "restored", 0, west.check("DUMP", "events"))
+    eventually(lambda: east.check("XRANGE", "restored", "-", "+") == east.check("XRANGE", "events", "-", "+"), "a copy")
+
+
+def test_setid_keeps_pending_entries_elsewhere_and_delref_removes_them(regions):
+    east, west = clients(regions)
+    east.check("XGROUP", "CREATE", "tasks", "group", 0, "MKSTREAM")
+    ids = [east.check("XADD", "tasks", "*", "n", number) for number in range(5)]
+    east.check("XREADGROUP", "GROUP", "group", "me", "COUNT", 4, "STREAMS", "tasks", ">")
+    east.check("XACK", "tasks", "group", ids[3])
+    eventually(lambda: west.call("XPENDING", "tasks", "group")[0] == 3, "the late entries")
+    west.pipeline([("XDELEX", "tasks", "DELREF", "IDS", 1, ids[1]), ("XTRIM", "tasks", "MAXLEN", 3, "DELREF"),
+                   ("XGROUP", "SETID", "tasks", "group", "$")])
+    eventually(lambda: ids[4] in east.check("XINFO", "GROUPS", "tasks")[0], "the new ID")
+    assert [client.check("XPENDING", "tasks", "group")[:2] for client in (east, west)] == [[1, ids[2]], [0, None]]
+
+
+def test_queues_documents_and_messages_reach_waiting_clients(regions):
+    east, west = clients(regions)
+    popping, *subscribers = (Client(node) for node in [west.node, *regions[0].nodes, *regions[1].nodes])
+    popping.send_all([("BLMOVE", "jobs", "running", "LEFT", "LEFT", 0)])
+    west.check("FT.CREATE", "cities", "ON", "JSON", "PREFIX", 1, "user:", "SCHEMA", "$.home.city", "AS", "city", "TAG")
+    east.pipeline([("RPUSH", "jobs", "job"), ("JSON.SET", "user:1", "$", '{"z":1,"home":{}}'),
+                   ("HSET", "fields", "kept", 1), ("HSETEX", "fields", "PX", 200, "FIELDS", 1, "brief", 1)])
+    assert popping.read() == b"job"
+    eventually(lambda: east.pipeline([("LLEN", "jobs"), ("LLEN", "running")]) == [0, 1], "the move")
+    east.pipeline([("JSON.SET", "user:1", "$.home.zip", 1), ("JSON.SET", "user:1", "$.home.city", '"Oslo"')])
+    eventually(lambda: west.check("FT.SEARCH", "cities", "@city:{Oslo}", "NOCONTENT") == [1, b"user:1"], "the index")
+    assert west.check("JSON.GET", "user:1") == b'{"z":1,"home":{"zip":1,"city":"Oslo"}}'
+
+    for subscriber in subscribers:
+        subscriber.check("SUBSCRIBE", "news")
+    for publisher in (east, west, east):
+        publisher.pipeline([("PUBLISH", "news", f"{publisher.node.port} {number}") for number in range(50)])
+        for subscriber in subscribers:
+            assert [subscriber.read()[2] for _ in range(50)] == [b"%d %d" % (publisher.node.port, n) for n in range(50)]
+    for number in range(20):
+        east.pipeline([("SET", "announced", number), ("PUBLISH", "news", number)])
+        assert subscribers[-1].read()[2] == west.check("GET", "announced")
+    for value in ("no", "yes"):
+        east.check("CONFIG", "SET", "region-pubsub", value)
+        east.check("PUBLISH", "news", value)
+    assert subscribers[-1].read()[2] == b"yes"
+    settle(*regions)
+    assert west.check("HKEYS", "fields") == [b"kept"]
+
+
+def test_a_large_trim_needs_no_record_per_element(regions):
+    east, west = clients(regions)
+    east.check("RPUSH", "long", *range(20_000))
+    settle(*regions)
+    with disconnected(*regions):
+        east.check("LTRIM", "long", -2, -1)
+        assert max(regions[0].infos("metadata_bytes")) < 100_000
+        west.pipeline([("RPOP", "long"), ("LPUSH", "long", "new")])
+    eventually(lambda: all(c.check("LRANGE", "long", 0, 9) == [b"new", b"19998"] for c in (east, west)), "the merge")

@@ -35,6 +35,7 @@ def test_failovers_and_moves_under_load_need_no_copy(folder):
                     region.wait_healthy()
         settle(east, west)
         load.check(west)
+        load.check_jobs(west)
         assert not any(east.infos("slots_copied") + west.infos("slots_copied"))
 
 
@@ -81,8 +82,10 @@ def test_unsent_writes_survive_in_every_kind_of_file(folder):
             increment(west, 10)
             for preamble in ("yes", "no"):
                 increment(east, 1)
+                east.call("LPUSH", "list", 1, 2)
                 rewrite(node, preamble)
                 increment(east, 1)
+                east.call("RPOP", "list")
                 restart(node)
         settle(east, west)
         assert totals(west) == {b"14"} and east.infos("slots_copied") == [0]
@@ -123,10 +126,11 @@ def test_a_full_region_stops_merging_or_evicts(folder):
 def test_join_checks_first_and_leave_loses_nothing(folder):
     with two_regions(folder, follow=False, options=("--appendonly", "yes")) as (east, west):
         increment(east, 1)
-        east.call("RPUSH", "queue", 1)
+        east.call("RPUSH", "older", 1, 2)
+        east.call("BF.ADD", "filter", 1)
         west.call("RPUSH", "own", 1)
-        assert '"queue"' in west.refusal("join", "--peer", east.source, "--replace")
-        east.call("DEL", "queue")
+        assert '"filter"' in west.refusal("join", "--peer", east.source, "--replace")
+        east.call("DEL", "filter")
         assert "--replace" in west.refusal("join", "--peer", east.source)
         assert "itself" in east.refusal("join", "--peer", east.source)
         east.nodes[0].call("SAVE")
@@ -145,14 +149,16 @@ def test_join_checks_first_and_leave_loses_nothing(folder):
         # West can reach east, but east cannot fetch its last writes.
         with disconnected(west):
             increment(west, 100)
-            west.nodes[0].call("SLOTWARD", "LEAVEREGION")
-            eventually(lambda: west.infos("role") == ["leaving"], "writes to stop")
-            assert isinstance(west.call("SET", "late", 1), Error)
+            assert west.call("LPOP", "older") == b"1"
+            assert "do not acknowledge" in west.refusal("leave")
+        west.nodes[0].call("SLOTWARD", "LEAVEREGION")
+        client = Client(west.nodes[0])
+        eventually(lambda: isinstance(client.call("INCR", "late"), Error), "writes to stop")
         west.run("leave")
         assert totals(east) == {b"111"}
         check_equal(east, west)
         for region in (east, west):
-            drive(region, [("RPUSH", "queue", 1), ("DEL", "queue")])
+            drive(region, [("BF.ADD", "filter", 1), ("DEL", "filter")])
 
         east.run("join", "--peer", west.source, "--replace")
         with disconnected(east, west):

@@ -513,3 +513,18 @@ def test_a_real_redis_hands_over_to_us_and_back(start_node, start_redis):
     ours.call("FAILOVER")
     handed_over(ours, theirs)
     same_content(theirs, ours)
+
+
+def test_a_replica_loads_at_normal_priority(start_node):
+    """At a low priority, a full sync on a busy host takes minutes."""
+    master, replica = start_node(), start_node("--key-load-delay", 30_000_000)
+    master.call("SET", "k", "v")
+    replica.call("REPLICAOF", HOST, master.port)
+
+    def loaders():
+        threads = pathlib.Path(f"/proc/{replica.pid}/task").iterdir()
+        found = [int(thread.name) for thread in threads if (thread / "comm").read_text() == "load\n"]
+        return len(found) > 1 and found
+
+    priorities = {os.getpriority(os.PRIO_PROCESS, thread) for thread in eventually(loaders, "the load")}
+    assert priorities == {os.getpriority(os.PRIO_PROCESS, replica.pid)}

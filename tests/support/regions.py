@@ -23,17 +23,32 @@ class Gateway:
         self.listener = socket.create_server((HOST, harness.free_port()))
         self.address = f"{HOST}:{self.listener.getsockname()[1]}"
         self.ports, self.sockets, self.is_cut, self.lock = ports, set(), False, threading.Lock()
+        # Regions whose connections are refused.
+        self.blocked = set()
         threading.Thread(target=self._accept, daemon=True).start()
 
     def _accept(self):
         with self.listener, contextlib.suppress(OSError):
             for turn in itertools.count():
                 with self.listener.accept()[0] as client, self.lock, contextlib.suppress(OSError):
-                    if not self.is_cut:
+                    if not self.is_cut and not self._is_blocked(client):
                         ends = socket.create_connection((HOST, self.ports[turn % len(self.ports)])), client.dup()
                         self.sockets.update(ends)
                         for pair in (ends, ends[::-1]):
                             threading.Thread(target=self._copy, args=pair, daemon=True).start()
+
+    def _is_blocked(self, client):
+        if not self.blocked:
+            return False
+        ports = [client.getpeername()[1], client.getsockname()[1]]
+        rows = (line.split() for line in pathlib.Path("/proc/net/tcp").read_text().splitlines()[1:])
+        names = {f"socket:[{row[9]}]" for row in rows if [int(end[-4:], 16) for end in row[1:3]] == ports}
+        for node in (node for region in self.blocked for node in region.living()):
+            for descriptor in pathlib.Path(f"/proc/{node.process.pid}/fd").iterdir():
+                with contextlib.suppress(OSError):
+                    if str(descriptor.readlink()) in names:
+                        return True
+        return not names
 
     def _copy(self, source, target):
         with contextlib.suppress(OSError):
@@ -256,6 +271,18 @@ def disconnected(*regions):
     yield
     for region in regions:
         region.gateway.is_cut = False
+
+
+@contextlib.contextmanager
+def separated(*pairs):
+    """Cuts only the direct links between these pairs of regions. Their other links reconnect."""
+    directions = [direction for pair in pairs for direction in (pair, pair[::-1])]
+    with disconnected(*(region for region, _ in directions)):
+        for region, other in directions:
+            region.gateway.blocked.add(other)
+    yield
+    for region, _ in directions:
+        region.gateway.blocked = set()
 
 
 @contextlib.contextmanager

@@ -59,9 +59,9 @@ class Wire:
 
 
 @contextlib.contextmanager
-def distant_sites(round_trip_ms):
-    """Two places, and the wire between them."""
+def distant_sites(round_trip_ms, names=("east", "west")):
+    """Places, and the wire between west and the others."""
     assert netns.why_not() is None, netns.why_not()
-    with (tempfile.TemporaryDirectory() as folder, netns.Network(folder, [], ["east", "west"]) as network,
+    with (tempfile.TemporaryDirectory() as folder, netns.Network(folder, [], list(names)) as network,
           contextlib.closing(Wire(network["west"], round_trip_ms / 2)) as wire):
-        yield (network["east"], network["west"]), wire
+        yield [network[name] for name in names], wire

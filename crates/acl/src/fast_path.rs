@@ -62,7 +62,10 @@ impl AclFastPath {
     pub(crate) fn new(registry: &Registry, permissions: &[Permissions]) -> AclFastPath {
         match permissions {
             [selector] => AclFastPath {
-                verdicts: registry.ids().map(|id| verdict(registry, selector, id)).collect(),
+                verdicts: registry
+                    .built_in_ids()
+                    .map(|id| verdict(registry, selector, id))
+                    .collect(),
                 keys: selector.keys.clone(),
             },
             // With several selectors, the one that applies depends on the arguments.

@@ -18,6 +18,8 @@ pub enum Context {
     Multi,
     /// A script.
     Script,
+    /// In a module's command.
+    Module,
 }
 
 impl Context {
@@ -27,6 +29,7 @@ impl Context {
             Context::TopLevel => "toplevel",
             Context::Multi => "multi",
             Context::Script => "lua",
+            Context::Module => "module",
         }
     }
 }

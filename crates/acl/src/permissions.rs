@@ -63,7 +63,7 @@ impl Permissions {
         let command = request.registry.command(request.id);
         // Authentication commands are always allowed; otherwise a client could never log in.
         if !command.flags.contains(Flags::NO_AUTH)
-            && !self.commands.allows(request.id, request.argv)
+            && !self.commands.allows(request.registry, request.id, request.argv)
         {
             return Err(Denied::Command);
         }

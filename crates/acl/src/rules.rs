@@ -21,7 +21,7 @@ pub(crate) struct CommandRules {
 impl CommandRules {
     /// Allows all commands or none.
     pub(crate) fn new(registry: &Registry, all: bool) -> CommandRules {
-        let words = registry.len().div_ceil(64);
+        let words = registry.built_in_ids().len().div_ceil(64);
         let mut rules = CommandRules {
             allowed: vec![0; words].into(),
             starts_from_all: all,
@@ -29,7 +29,7 @@ impl CommandRules {
             first_args: Vec::new(),
         };
         if all {
-            registry.ids().for_each(|id| rules.set(id, true));
+            registry.built_in_ids().for_each(|id| rules.set(id, true));
         }
         rules
     }
@@ -48,13 +48,51 @@ impl CommandRules {
 
     /// Whether every command is allowed.
     pub(crate) fn allows_all(&self, registry: &Registry) -> bool {
-        registry.ids().all(|id| self.allows_any_args(id))
+        let is_built_in = |target: &str| match target.strip_prefix('@') {
+            Some(name) => category(name.as_bytes()).is_some(),
+            None => registry.by_name(target.as_bytes()).is_some_and(|id| registry.is_built_in(id)),
+        };
+        registry.built_in_ids().all(|id| self.allows_any_args(id))
+            && self.rules.iter().all(|(allow, target)| *allow || is_built_in(target))
     }
 
     /// Whether a command is allowed with these arguments.
     #[inline]
-    pub(crate) fn allows(&self, id: CommandId, argv: Args<'_>) -> bool {
+    pub(crate) fn allows(&self, registry: &Registry, id: CommandId, argv: Args<'_>) -> bool {
+        if !registry.is_built_in(id) {
+            return self.allows_module_command(registry, id, argv);
+        }
         self.allows_any_args(id) || (!self.first_args.is_empty() && self.allows_first_arg(id, argv))
+    }
+
+    /// Evaluates the rules themselves, since the module may have been loaded after they were set.
+    #[cold]
+    fn allows_module_command(&self, registry: &Registry, id: CommandId, argv: Args<'_>) -> bool {
+        let name = registry.full_name(id);
+        let container = name.split('|').next().unwrap_or(name);
+        let applies = |target: &str| {
+            if let Some(category) = target.strip_prefix('@') {
+                // As for built-in commands, a rule for a container covers its subcommands.
+                let mut ids = registry.by_name(container.as_bytes()).into_iter().chain([id]);
+                return ids.any(|id| registry.has_category(id, category));
+            }
+            match target.split_once('|') {
+                Some((command, word)) => {
+                    command == container
+                        && argv.get(1).is_some_and(|arg| arg.eq_ignore_ascii_case(word.as_bytes()))
+                }
+                None => target == container,
+            }
+        };
+        self.rules
+            .iter()
+            .rfind(|(_, target)| applies(target))
+            .map_or(self.starts_from_all, |(allow, _)| *allow)
+    }
+
+    /// Whether a rule names this command, one of its subcommands, or this `@category`.
+    pub(crate) fn has_rule_for(&self, target: &str) -> bool {
+        self.rules.iter().any(|(_, known)| known.split('|').next() == Some(target))
     }
 
     fn allows_first_arg(&self, id: CommandId, argv: Args<'_>) -> bool {
@@ -82,10 +120,11 @@ impl CommandRules {
                 *self = CommandRules::new(registry, allow);
                 return Ok(());
             }
-            Some(name) => {
-                let category = category(name.as_bytes()).ok_or(RuleError::Unknown)?;
-                self.set_category(registry, category, allow);
-            }
+            Some(name) => match category(name.as_bytes()) {
+                Some(category) => self.set_category(registry, category, allow),
+                None if registry.categories().any(|known| known == name) => {}
+                None => return Err(RuleError::Unknown),
+            },
             None => self.set_by_name(registry, &text, allow)?,
         }
         self.record(allow, text);
@@ -129,6 +168,9 @@ impl CommandRules {
 
     /// Allows or denies a command and all its subcommands.
     fn set_command(&mut self, registry: &Registry, id: CommandId, allow: bool) {
+        if !registry.is_built_in(id) {
+            return;
+        }
         self.set(id, allow);
         self.first_args.retain(|(command_id, _)| *command_id != id);
         registry.subcommands(id).iter().for_each(|id| self.set(*id, allow));
@@ -136,7 +178,7 @@ impl CommandRules {
 
     fn set_category(&mut self, registry: &Registry, category: usize, allow: bool) {
         registry
-            .ids()
+            .built_in_ids()
             .filter(|id| registry.is_in_category(*id, category))
             .for_each(|id| self.set_command(registry, id, allow));
     }

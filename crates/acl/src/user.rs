@@ -199,6 +199,11 @@ impl User {
         &self.permissions[1..]
     }
 
+    /// Whether any rule names this command or `@category`.
+    pub fn has_rule_for(&self, target: &str) -> bool {
+        self.permissions.iter().any(|permissions| permissions.commands.has_rule_for(target))
+    }
+
     /// Returns the rules that recreate this user.
     pub fn describe(&self) -> Vec<u8> {
         let mut out = Vec::new();

@@ -16,6 +16,7 @@ mod console;
 mod drill;
 mod encryption;
 mod migrate;
+mod modules;
 mod on_disk;
 mod profile;
 mod stop;

@@ -7,6 +7,7 @@
 
 #![allow(unsafe_code)]
 
+pub mod c_heap;
 mod defrag;
 mod global;
 pub mod jemalloc;

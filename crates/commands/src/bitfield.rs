@@ -4,6 +4,7 @@ use slotward_keyspace::Key;
 use slotward_resp::Args;
 
 use crate::access_scope::AccessScope;
+use crate::active::Merge;
 use crate::arg::Arg;
 use crate::call::Call;
 use crate::command::{Arity, Command, Flags, Group, Run};
@@ -57,7 +58,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         since: "3.2.0",
         summary: "Reads, sets and increments integers of any width within a string.",
         complexity: "O(1) for each operation.",
-        is_mergeable: true,
+        merge: Merge::Always,
         run: Run::Data(bitfield),
         script: "> BITFIELD k SET i8 0 100 GET u4 0\n1) 0\n2) 6\n> BITFIELD k INCRBY i8 0 100\n\
             1) -56\n> BITFIELD k OVERFLOW SAT INCRBY u4 #1 20 OVERFLOW FAIL INCRBY u4 #1 1\n\

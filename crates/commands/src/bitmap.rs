@@ -4,6 +4,7 @@ use std::ops::RangeInclusive;
 
 use slotward_keyspace::SetExpiry;
 
+use crate::active::Merge;
 use crate::arg::Arg;
 use crate::bits;
 use crate::call::Call;
@@ -29,7 +30,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         args: &[Arg::key("key"), Arg::integer("offset"), Arg::integer("value")],
         since: "2.2.0",
         summary: "Sets or clears one bit and returns its previous value.",
-        is_mergeable: true,
+        merge: Merge::Always,
         run: Run::Data(setbit),
         script: "> SETBIT k 7 1\n0\n> SETBIT k 7 0\n1\n> SETBIT k 100 1\n0\n> STRLEN k\n13\n\
             > SETBIT k -1 1\n(error) ERR bit offset is not an integer or out of range\n\
@@ -110,7 +111,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         summary: "Combines the bits of several strings and stores the result.",
         complexity: "O(N)",
         history: &[("8.2.0", "DIFF, DIFF1, ANDOR and ONE.")],
-        is_mergeable: true,
+        merge: Merge::Always,
         run: Run::Data(bitop),
         script: "> MSET a abc b abd\nOK\n> BITOP AND d a b\n3\n> GET d\nab`\n> BITOP XOR d a b\n3\n\
             > GET d\n\\x00\\x00\\x07\n> BITOP NOT d a\n3\n> GET d\n\\x9e\\x9d\\x9c\n\

@@ -1,12 +1,16 @@
 //! What a call has done to elements, for active-active replication.
 //!
-//! The handler of a [mergeable](crate::Command::is_mergeable) command reports every change. It also
+//! The handler of a [mergeable](crate::Command::merge) command reports every change. It also
 //! reports a member or value that was assigned what it already had, since that outlives a concurrent
 //! removal. Without active regions, a report costs one branch.
 
-use slotward_crdt::{Change, KeyName, Kind, Name, Precedence};
-use slotward_keyspace::{DbIndex, Key};
-use slotward_types::Slot;
+use std::ops::Range;
+
+use slotward_crdt::{Change, KeyName, Kind, ListChange, Name, Precedence, RegionId};
+use slotward_keyspace::{DbIndex, End, Key, StreamId};
+use slotward_types::{Slot, UnixMillis};
+
+use crate::{CmdError, Merge};
 
 /// A change, and the key that it was made to.
 #[derive(Debug)]
@@ -24,13 +28,18 @@ pub struct KeyChange {
 pub struct Changes {
     /// The call's database, if changes are tracked.
     db: Option<DbIndex>,
+    region: Option<RegionId>,
+    /// See [`Merge::SinceV2`].
+    has_v2: bool,
     list: Vec<KeyChange>,
 }
 
 impl Changes {
-    /// Starts tracking a call in this database.
-    pub fn start(&mut self, db: DbIndex) {
+    /// Starts tracking a call in this database and region.
+    pub fn start(&mut self, db: DbIndex, region: RegionId, has_v2: bool) {
         self.db = Some(db);
+        self.region = Some(region);
+        self.has_v2 = has_v2;
     }
 
     /// Stops tracking, and returns the changes.
@@ -42,6 +51,25 @@ impl Changes {
     #[inline]
     pub(crate) fn are_tracked(&self) -> bool {
         self.db.is_some()
+    }
+
+    /// The active region that the call runs in.
+    pub(crate) fn region(&self) -> Option<RegionId> {
+        self.region
+    }
+
+    /// In an active region, refuses what `what` names unless all regions can merge it.
+    pub(crate) fn check(
+        &self,
+        merge: Merge,
+        what: impl FnOnce() -> String,
+    ) -> Result<(), CmdError> {
+        if self.are_tracked() { merge.check(self.has_v2, what) } else { Ok(()) }
+    }
+
+    /// Forgets changes that were made only to a copy.
+    pub(crate) fn discard(&mut self) {
+        self.list.clear();
     }
 
     #[inline(never)]
@@ -112,6 +140,90 @@ impl Changes {
     #[inline]
     pub(crate) fn removed(&mut self, key: &Key<'_>, kind: Kind, member: &[u8]) {
         self.report(key, || Change::Removed(Name::new(kind, member)));
+    }
+
+    /// The key's HyperLogLog has grown.
+    #[inline]
+    pub(crate) fn united(&mut self, key: &Key<'_>) {
+        self.report(key, || Change::Assigned(Name::STRING, Precedence::Union));
+    }
+
+    /// Members of this type were given a TTL, or made persistent.
+    pub(crate) fn member_expiries<'m>(
+        &mut self,
+        key: &Key<'_>,
+        kind: Kind,
+        members: impl IntoIterator<Item = &'m [u8]>,
+    ) {
+        self.assigned(key, kind.partner().expect("the type has member TTLs"), members);
+    }
+
+    /// A TTL that an assignment keeps or clears needs no report.
+    pub(crate) fn assigned_with_ttl<'m>(
+        &mut self,
+        key: &Key<'_>,
+        kind: Kind,
+        members: impl IntoIterator<Item = &'m [u8]> + Clone,
+        new_expiry: Option<UnixMillis>,
+    ) {
+        self.assigned(key, kind, members.clone());
+        if new_expiry.is_some() {
+            self.member_expiries(key, kind, members);
+        }
+    }
+
+    /// Here and below, `len` is the list's length before the change.
+    #[inline]
+    pub(crate) fn pushed(&mut self, key: &Key<'_>, len: usize, end: End, count: usize) {
+        self.report(key, || {
+            Change::List(len, ListChange::Pushed { is_head: end == End::Front, count })
+        });
+    }
+
+    #[inline]
+    pub(crate) fn popped(&mut self, key: &Key<'_>, len: usize, end: End, count: usize) {
+        self.removed_at(key, len, if end == End::Front { 0..count } else { len - count..len });
+    }
+
+    #[inline]
+    pub(crate) fn removed_at(&mut self, key: &Key<'_>, len: usize, indexes: Range<usize>) {
+        if !indexes.is_empty() {
+            self.report(key, || Change::List(len, ListChange::Removed(indexes)));
+        }
+    }
+
+    pub(crate) fn assigned_at(&mut self, key: &Key<'_>, len: usize, index: usize) {
+        self.report(key, || Change::List(len, ListChange::Assigned(index)));
+    }
+
+    #[inline]
+    pub(crate) fn stream_created(&mut self, key: &Key<'_>) {
+        self.report(key, || Change::Assigned(Name::STREAM, Precedence::Latest));
+    }
+
+    #[inline]
+    pub(crate) fn entry_added(&mut self, key: &Key<'_>, id: StreamId) {
+        self.report(key, || Change::Assigned(Name::entry(id.into()), Precedence::Latest));
+    }
+
+    #[inline]
+    pub(crate) fn entry_removed(&mut self, key: &Key<'_>, id: StreamId) {
+        self.report(key, || Change::Removed(Name::entry(id.into())));
+    }
+
+    /// A consumer group was created, or moved to another ID.
+    pub(crate) fn group_set(&mut self, key: &Key<'_>, group: &[u8]) {
+        self.report(key, || Change::Assigned(Name::group(group), Precedence::Latest));
+    }
+
+    pub(crate) fn group_destroyed(&mut self, key: &Key<'_>, group: &[u8]) {
+        self.report(key, || Change::Removed(Name::group(group)));
+    }
+
+    /// No region's group needs to deliver the entry any more.
+    #[inline]
+    pub(crate) fn acknowledged(&mut self, key: &Key<'_>, group: &[u8], id: StreamId) {
+        self.report(key, || Change::Removed(Name::acknowledgement(group, id.into())));
     }
 
     /// `old` returns the element's previous value.

@@ -1,6 +1,7 @@
 //! The command table's entry type.
 
 use crate::access_scope::AccessScope;
+use crate::active::Merge;
 use crate::arg::Arg;
 use crate::call::Call;
 use crate::error::CmdError;
@@ -18,9 +19,9 @@ pub struct Command {
     pub arity: Arity,
     /// Flags that control when and where the command may run.
     pub flags: Flags,
-    /// Whether this write is allowed in an active region. Its handler must then report its
+    /// When this write is allowed in an active region. Its handler must then report its
     /// [changes](crate::Changes).
-    pub is_mergeable: bool,
+    pub merge: Merge,
     /// The command group.
     pub group: Group,
     /// ACL categories in addition to those implied by the flags and group, without `@`. A leading
@@ -61,7 +62,7 @@ impl Command {
         name: "",
         arity: Arity::Exactly(1),
         flags: Flags::NONE,
-        is_mergeable: false,
+        merge: Merge::Never,
         group: Group::Generic,
         categories: &[],
         keys: &[],
@@ -262,7 +263,7 @@ flags! {
 impl Flags {
     /// The empty set.
     pub const NONE: Flags = Flags(0);
-    /// A write that active regions refuse. Derived from [`Command::is_mergeable`].
+    /// A write that active regions refuse. Derived from [`Command::merge`].
     pub const UNMERGEABLE: Flags = Flags(1 << 20);
     /// Allocates memory for TTLs of fields or members, although Redis does not flag it `denyoom`.
     pub const SETS_MEMBER_TTLS: Flags = Flags(1 << 14);
@@ -357,6 +358,8 @@ pub enum Group {
     Json,
     TimeSeries,
     Search,
+    /// A loadable module, with its name.
+    Module(&'static str),
 }
 
 impl Group {
@@ -390,6 +393,7 @@ impl Group {
             Group::Json => "json",
             Group::TimeSeries => "timeseries",
             Group::Search => "search",
+            Group::Module(_) => "module",
         }
     }
 
@@ -400,7 +404,11 @@ impl Group {
             Group::Bloom => Some("bloom"),
             Group::Cuckoo => Some("cuckoo"),
             Group::Transactions => Some("transaction"),
-            Group::Server | Group::Cluster | Group::Sentinel | Group::VectorSet => None,
+            Group::Server
+            | Group::Cluster
+            | Group::Sentinel
+            | Group::VectorSet
+            | Group::Module(_) => None,
             other => Some(other.name()),
         }
     }

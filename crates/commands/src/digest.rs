@@ -1,14 +1,17 @@
 //! Data set digests, which depend on keys, values and expiry times but not on order or encoding.
 //! Used by `DEBUG DIGEST` and by tests that compare a master with its replica.
 
+use std::sync::Arc;
+
 use sha1::{Digest as _, Sha1};
+use slotward_json::elements::Element;
 use slotward_keyspace::{
     Array, Db, EntryRef, ExpiryPolicy, FrozenTable, Kind, Stream, StreamGroup, StreamId, ValueRef,
     VectorSet,
 };
 use slotward_resp::format_double;
 use slotward_timeseries::Series;
-use slotward_types::{Slot, UnixMillis};
+use slotward_types::{ModuleValue, Part, Slot, UnixMillis};
 
 /// The XOR of the hashes of all items. All zeros when empty.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -42,9 +45,19 @@ impl std::fmt::Display for Digest {
     }
 }
 
+/// The copies that a digest compares.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum DigestScope {
+    /// Those of replicas and followers, which are equal in all respects.
+    Exact,
+    /// Those of active regions. Each has its own deliveries and counters in a stream, and its own
+    /// order of the members in a JSON object.
+    Merged,
+}
+
 /// Returns the digest of one slot in the selected database; the caller combines slots and
 /// databases. Expired keys and fields are excluded unless `db` ignores expiry.
-pub fn digest_slot(db: &mut Db<'_>, slot: Slot) -> Digest {
+pub fn digest_slot(db: &mut Db<'_>, slot: Slot, scope: DigestScope) -> Digest {
     let mut digest = Digest::default();
     let expiry_cutoff = (db.policy() != ExpiryPolicy::Ignore).then(|| db.now());
     let index = db.index().0.to_le_bytes();
@@ -56,6 +69,7 @@ pub fn digest_slot(db: &mut Db<'_>, slot: Slot) -> Digest {
             let value = digest_value(
                 visible.as_ref().map_or(entry.value, |copy| copy.as_ref()),
                 entry.expires_at,
+                scope,
             );
             digest.mix(Digest::of(&[&index, entry.key, &value.0]));
         });
@@ -66,7 +80,11 @@ pub fn digest_slot(db: &mut Db<'_>, slot: Slot) -> Digest {
 }
 
 /// The digest of one value and its expiry (`DEBUG DIGEST-VALUE`).
-pub fn digest_value(value: ValueRef<'_>, expires_at: Option<UnixMillis>) -> Digest {
+pub fn digest_value(
+    value: ValueRef<'_>,
+    expires_at: Option<UnixMillis>,
+    scope: DigestScope,
+) -> Digest {
     let mut digest = match value {
         ValueRef::String(string) => string.with_bytes(|bytes| Digest::of(&[b"string", bytes])),
         ValueRef::List(list) => {
@@ -100,9 +118,16 @@ pub fn digest_value(value: ValueRef<'_>, expires_at: Option<UnixMillis>) -> Dige
             }
             digest
         }
-        ValueRef::Stream(stream) => stream_digest(stream),
+        ValueRef::Stream(stream) => stream_digest(stream, scope),
         ValueRef::Array(array) => array_digest(array),
         ValueRef::VectorSet(set) => vector_set_digest(set),
+        ValueRef::Json(document) if scope == DigestScope::Merged => {
+            let mut digest = Digest::of(&[b"json"]);
+            Element::root(document)
+                .walk()
+                .for_each(|it| digest.mix(Digest::of(&[&it.path, &it.text()])));
+            digest
+        }
         ValueRef::Json(document) => Digest::of(&[b"json", &document.to_text()]),
         // Equal sketches have equal dumps.
         ValueRef::Sketch(_) => Digest::of(&[b"sketch", &slotward_rdb::dump(&value, false)]),
@@ -111,6 +136,7 @@ pub fn digest_value(value: ValueRef<'_>, expires_at: Option<UnixMillis>) -> Dige
         ValueRef::Series(_) => {
             Digest::of(&[b"series", &slotward_rdb::dump_detached(&value, false)])
         }
+        ValueRef::Module(value) => module_digest(value),
         // Suggestions are dumped in sorted order.
         ValueRef::Suggestions(_) => {
             Digest::of(&[b"suggestions", &slotward_rdb::dump(&value, false)])
@@ -129,21 +155,21 @@ pub fn digest_value(value: ValueRef<'_>, expires_at: Option<UnixMillis>) -> Dige
 
 /// Like [`digest_value`] without an expiry time, but ignores the layouts in which equal copies can
 /// differ: the encoding of a HyperLogLog, and the chunks of a series, which a rejected sample splits.
-pub fn digest_content(value: ValueRef<'_>) -> Digest {
+pub fn digest_content(value: ValueRef<'_>, scope: DigestScope) -> Digest {
     match value {
         ValueRef::String(string) => match string.with_bytes(crate::hyperloglog::registers) {
             Some(registers) => Digest::of(&[b"hyperloglog", &registers]),
-            None => digest_value(value, None),
+            None => digest_value(value, None, scope),
         },
         ValueRef::Series(series) => {
             let empty = Series::new(*series.settings(), series.labels().to_vec());
-            let mut digest = digest_value(ValueRef::Series(&empty), None);
+            let mut digest = digest_value(ValueRef::Series(&empty), None, scope);
             for sample in series.samples(series.retention_start(), u64::MAX, false) {
                 digest.mix(Digest::of(&[&sample.time.to_le_bytes(), &sample.value.to_le_bytes()]));
             }
             digest
         }
-        _ => digest_value(value, None),
+        _ => digest_value(value, None, scope),
     }
 }
 
@@ -177,7 +203,7 @@ pub fn digest_table(table: FrozenTable, now: UnixMillis) -> Option<Digest> {
 
 /// Covers entries in order, counters, groups and pending entries. Consumer seen times are excluded
 /// because they are not replicated.
-fn stream_digest(stream: &Stream) -> Digest {
+fn stream_digest(stream: &Stream, scope: DigestScope) -> Digest {
     let log = stream.log();
     let mut chain = Digest::of(&[b"stream"]);
     for entry in log.range(StreamId::MIN, StreamId::MAX) {
@@ -185,6 +211,10 @@ fn stream_digest(stream: &Stream) -> Digest {
         for (field, value) in entry.iter() {
             chain = field.with_bytes(|f| value.with_bytes(|v| Digest::of(&[&chain.0, f, v])));
         }
+    }
+    if scope == DigestScope::Merged {
+        stream.groups().for_each(|(name, _)| chain.mix(Digest::of(&[name])));
+        return chain;
     }
     let added = log.entries_added().to_le_bytes();
     let last = log.last_id().to_bytes();
@@ -194,6 +224,25 @@ fn stream_digest(stream: &Stream) -> Digest {
         digest.mix(Digest::of(&[name, &group_digest(group).0]));
     }
     digest
+}
+
+/// Covers the type's own digest, or else what it saves. The order of the parts is ignored, since the
+/// hash tables of equal values may differ in it.
+fn module_digest(value: &ModuleValue) -> Digest {
+    let parts =
+        value.object.digest_parts().map(Arc::new).or_else(|| Some(value.object.save().ok()?.parts));
+    let mut sum = 0u128;
+    for part in parts.unwrap_or_default().iter() {
+        let Digest([_, _, _, _, hash @ ..]) = match part {
+            Part::Number(number) => Digest::of(&[b"number", &number.to_le_bytes()]),
+            Part::Float(number) => Digest::of(&[b"float", &number.to_le_bytes()]),
+            Part::Double(number) => Digest::of(&[b"double", &number.to_le_bytes()]),
+            Part::String(bytes) => Digest::of(&[bytes]),
+        };
+        // Unlike XOR, a sum counts equal parts.
+        sum = sum.wrapping_add(u128::from_le_bytes(hash));
+    }
+    Digest::of(&[value.object.type_name().as_bytes(), &sum.to_le_bytes()])
 }
 
 /// Covers the elements, their indexes and the append cursor.

@@ -1,9 +1,10 @@
 //! `DUMP` and `RESTORE`: Redis-compatible value serialization.
 
-use slotward_keyspace::ExpiryPolicy;
+use slotward_keyspace::{ExpiryPolicy, ValueRef};
 use slotward_rdb::{RdbError, ReadLimits};
 use slotward_types::UnixMillis;
 
+use crate::active::Merge;
 use crate::arg::Arg;
 use crate::call::Call;
 use crate::command::{Arity, Command, Flags, Run};
@@ -33,7 +34,7 @@ const RESTORE: Command = Command {
     summary: "Creates a key from a `DUMP` payload.",
     complexity: "O(N) with the size of the value; O(log(N)) more for each member of a sorted set.",
     history: &[("3.0.0", "REPLACE."), ("5.0.0", "ABSTTL, IDLETIME and FREQ.")],
-    is_mergeable: true,
+    merge: Merge::Always,
     run: Run::Data(restore),
     script: "> RESTORE k 0 \"\\x00\\xc0\\n\\n\\x00n\\x9fWE\\x0e\\xaec\\xbb\"\nOK\n> GET k\n10\n\
         > RESTORE k 0 x\n(error) BUSYKEY Target key name already exists.\n\
@@ -75,6 +76,14 @@ pub(crate) const COMMANDS: &[Command] = &[
 fn dump(call: &mut Call<'_>) -> Result<(), CmdError> {
     let key = call.key(1);
     match call.db.peek(&key) {
+        Some(ValueRef::Module(value)) => {
+            let saved = value
+                .object
+                .save()
+                .map_err(|text| CmdError::Other(format!("ERR {text}").into()))?;
+            call.reply.bulk(&slotward_rdb::dump(&ValueRef::Module(&saved.into()), true));
+        }
+
         Some(value) => call.reply.bulk(&slotward_rdb::dump_detached(&value, true)),
         None => call.reply.null(),
     }
@@ -146,17 +155,19 @@ fn restore(call: &mut Call<'_>) -> Result<(), CmdError> {
         RdbError::ModuleValue { module, .. } => CmdError::Other(
             format!("ERR Bad data format: the module type {module} is not known here").into(),
         ),
+        RdbError::ModuleRejected { module, reason, .. } => CmdError::Other(
+            format!("ERR Bad data format for the module type {module}: {reason}").into(),
+        ),
         RdbError::UnknownKind { kind, name, .. } => {
             let kind = name.map_or(kind.to_string(), |name| format!("{kind} ({name})"));
             CmdError::Other(format!("ERR Bad data format: the type {kind} is not known").into())
         }
         _ => CmdError::text("ERR Bad data format"),
     })?;
-    if call.effects.elements.are_tracked() && !crate::is_mergeable(value.as_ref()) {
-        let value = value.as_ref();
-        let ttls = if value.as_expiring().is_some() { " with member TTLs" } else { "" };
-        return Err(crate::unmergeable_error(&format!("RESTORE of a {}{ttls}", value.type_name())));
-    }
+    call.effects.elements.check(Merge::of(value.as_ref()), || {
+        let ttls = if value.as_ref().as_expiring().is_some() { " with member TTLs" } else { "" };
+        format!("RESTORE of a {}{ttls}", value.as_ref().type_name())
+    })?;
     let base = if options.is_absolute_ttl { 0 } else { call.now().0 };
     let expires_at = (ttl > 0).then(|| UnixMillis(ttl.saturating_add(base)));
     let is_expired = expires_at.is_some_and(|at| at <= call.now());

@@ -1,5 +1,6 @@
 //! A call's effects: change count, propagated commands and keyspace events.
 
+use slotward_crdt::{Change, Kind as ElementKind, Name};
 use slotward_keyspace::{Db, DbIndex, ExpiredFields};
 use slotward_resp::OwnedArgs;
 use slotward_types::Slot;
@@ -199,6 +200,8 @@ pub struct Expiration {
     pub command: OwnedArgs,
     events: &'static [(EventClass, &'static str)],
     field_count: usize,
+    /// The type of the members that the command names, unless it deletes the key.
+    element: Option<ElementKind>,
 }
 
 impl Expiration {
@@ -210,6 +213,17 @@ impl Expiration {
     /// The key.
     pub fn key(&self) -> &[u8] {
         self.command.as_args().get(1).expect("the command has a key argument")
+    }
+
+    /// The changes to record in an active region.
+    pub fn changes(&self) -> Vec<Change> {
+        let Some(kind) = self.element else { return vec![Change::Deleted] };
+        self.command
+            .as_args()
+            .iter()
+            .skip(2)
+            .map(|member| Change::Removed(Name::new(kind, member)))
+            .collect()
     }
 
     /// The keyspace events to emit.
@@ -232,7 +246,7 @@ fn take_expirations_slow(db: &mut Db<'_>, lazy: bool) -> Vec<Expiration> {
     let fields = db.take_expired_fields();
     let key_expiration = |(db, key): (DbIndex, Box<[u8]>)| {
         let command = [delete_command(lazy), &key].into_iter().collect();
-        Expiration { db, command, events: KEY, field_count: 0 }
+        Expiration { db, command, events: KEY, field_count: 0, element: None }
     };
     let field_expiration = |expired: ExpiredFields| {
         let family = Family::of(expired.kind);
@@ -243,7 +257,13 @@ fn take_expirations_slow(db: &mut Db<'_>, lazy: bool) -> Vec<Expiration> {
             false => head.into_iter().chain(fields).collect(),
         };
         let events = &family.expired_events[..=usize::from(expired.key_deleted)];
-        Expiration { db: expired.db, command, events, field_count: expired.count }
+        Expiration {
+            db: expired.db,
+            command,
+            events,
+            field_count: expired.count,
+            element: (!expired.key_deleted).then_some(family.element),
+        }
     };
     keys.into_iter().map(key_expiration).chain(fields.into_iter().map(field_expiration)).collect()
 }

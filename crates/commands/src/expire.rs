@@ -3,6 +3,7 @@
 use slotward_keyspace::{ExpiryPolicy, Key};
 use slotward_types::UnixMillis;
 
+use crate::active::Merge;
 use crate::arg::Arg;
 use crate::call::Call;
 use crate::command::{Arity, Command, Flags, Group, Run};
@@ -65,7 +66,7 @@ const fn setter(
 ) -> Command {
     Command {
         name,
-        is_mergeable: true,
+        merge: Merge::Always,
         arity: Arity::AtLeast(3),
         flags: Flags::WRITE.union(Flags::FAST),
         keys: CHANGED_KEY,
@@ -188,7 +189,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         args: &[Arg::key("key")],
         since: "2.2.0",
         summary: "Removes the key's TTL.",
-        is_mergeable: true,
+        merge: Merge::Always,
         run: Run::Data(persist),
         script: "> SET k v EX 100\nOK\n> PERSIST k\n1\n> TTL k\n-1\n> PERSIST k\n0\n\
             > PERSIST absent\n0\n",

@@ -1,9 +1,10 @@
 //! Commands for keys of any type.
 
-use slotward_keyspace::{DbIndex, Key, Kind, Value};
-use slotward_types::UnixMillis;
+use slotward_keyspace::{DbIndex, Key, Kind, Value, ValueRef};
+use slotward_types::{ModuleValue, UnixMillis};
 
 use crate::access_scope::{AccessScope, Databases};
+use crate::active::Merge;
 use crate::arg::Arg;
 use crate::call::Call;
 use crate::command::{Arity, Command, Flags, Run};
@@ -29,7 +30,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         summary: "Removes keys and returns the number removed.",
         complexity: PER_KEY,
         tips: SHARD_SUM,
-        is_mergeable: true,
+        merge: Merge::Always,
         run: Run::Data(del),
         script: "> MSET a 1 b 2\nOK\n> DEL a b c\n2\n> EXISTS a\n0\n",
         ..Command::BLANK
@@ -44,7 +45,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         summary: "Removes keys; large values are freed in the background.",
         complexity: PER_KEY,
         tips: SHARD_SUM,
-        is_mergeable: true,
+        merge: Merge::Always,
         run: Run::Data(del),
         script: "> MSET a 1 b 2\nOK\n> UNLINK a a b\n2\n",
         ..Command::BLANK
@@ -98,7 +99,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         args: &[Arg::key("key"), Arg::key("newkey").key_spec(1)],
         since: "1.0.0",
         summary: "Renames a key, replacing any key with the new name.",
-        is_mergeable: true,
+        merge: Merge::Always,
         run: Run::Data(rename),
         script: "> SET a 1 EX 100\nOK\n> SET b 2\nOK\n> RENAME a b\nOK\n> GET b\n1\n> TTL b\n100\n\
             > RENAME a b\n(error) ERR no such key\n> RENAME b b\nOK\n",
@@ -112,7 +113,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         args: &[Arg::key("key"), Arg::key("newkey").key_spec(1)],
         since: "1.0.0",
         summary: "Renames a key unless the new name is in use.",
-        is_mergeable: true,
+        merge: Merge::Always,
         run: Run::Data(renamenx),
         script: "> MSET a 1 b 2\nOK\n> RENAMENX a b\n0\n> RENAMENX a c\n1\n> GET c\n1\n",
         ..Command::BLANK
@@ -132,7 +133,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         since: "6.2.0",
         summary: "Copies a key's value and TTL to another key.",
         complexity: "O(N) with the size of the value.",
-        is_mergeable: true,
+        merge: Merge::Always,
         run: Run::Data(copy),
         script: "> SET a 1\nOK\n> COPY a b\n1\n> GET b\n1\n> COPY a b\n0\n> SET a 2\nOK\n\
             > COPY a b REPLACE\n1\n> GET b\n2\n> COPY a a\n\
@@ -149,7 +150,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         args: &[Arg::key("key"), Arg::integer("db")],
         since: "1.0.0",
         summary: "Moves a key to another database, unless it exists there.",
-        is_mergeable: true,
+        merge: Merge::Always,
         run: Run::Data(move_),
         script: "> SET a 1\nOK\n> MOVE a 1\n1\n> EXISTS a\n0\n> MOVE a 1\n0\n> MOVE a 0\n\
             (error) ERR source and destination objects are the same\n> MOVE a 99\n\
@@ -374,7 +375,7 @@ fn copy(call: &mut Call<'_>) -> Result<(), CmdError> {
     }
     let done = copy_to(call, &from, &to, target_db, replace);
     call.db.select(source_db);
-    call.reply.integer(i64::from(done));
+    call.reply.integer(i64::from(done?));
     Ok(())
 }
 
@@ -385,22 +386,30 @@ fn copy_to(
     to: &Key<'_>,
     target_db: DbIndex,
     replace: bool,
-) -> bool {
-    let Some(expires_at) = call.db.expires_at(from) else { return false };
+) -> Result<bool, CmdError> {
+    let Some(expires_at) = call.db.expires_at(from) else { return Ok(false) };
     let has_override = call.db.has_encoding_override(from);
-    let Some(mut value) = call.db.value(from).map(|value| value.to_value()) else { return false };
+    let mut value = match call.db.value(from) {
+        None => return Ok(false),
+        Some(ValueRef::Module(value)) => {
+            let copy = value.object.copy(from.bytes, to.bytes);
+            let object = copy.ok_or(CmdError::text("ERR not supported for this module key"))?;
+            Value::Module(ModuleValue { object, bytes: value.bytes })
+        }
+        Some(value) => value.to_value(),
+    };
     if let Value::Series(series) = &mut value {
         series.detach();
     }
     call.db.select(target_db);
     if !replace && call.db.exists(to) {
-        return false;
+        return Ok(false);
     }
     put(call, to, value, expires_at, has_override);
     call.effects.add_changes(1);
     call.effects.elements.replaced_in(target_db, to);
     call.notify(EventClass::GENERIC, "copy_to", to.bytes);
-    true
+    Ok(true)
 }
 
 fn move_(call: &mut Call<'_>) -> Result<(), CmdError> {

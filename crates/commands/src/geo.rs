@@ -3,6 +3,7 @@
 use slotward_crdt::Kind as ElementKind;
 use slotward_resp::Reply;
 
+use crate::active::Merge;
 use crate::arg::Arg;
 use crate::call::Call;
 use crate::command::{Arity, Command, Deprecated, Flags, Group, Run};
@@ -107,7 +108,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         summary: "Sets the coordinates of members and returns the number added.",
         complexity: "O(log(N)) for each member, with N in the sorted set.",
         history: &[("6.2.0", "CH, NX and XX.")],
-        is_mergeable: true,
+        merge: Merge::Always,
         run: Run::Data(geoadd),
         script: "> GEOADD g 13.361389 38.115556 Palermo 15.087269 37.502669 Catania\n2\n\
             > ZSCORE g Palermo\n3479099956230698\n> GEOADD g CH 13 38 Palermo\n1\n\
@@ -166,7 +167,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         complexity: SEARCH_COST,
         deprecated: deprecated_by("`GEOSEARCH` and `GEOSEARCHSTORE` with `BYRADIUS`"),
         history: &[("6.2.0", "ANY."), ("7.0.0", "Case-insensitive units.")],
-        is_mergeable: true,
+        merge: Merge::Always,
         run: Run::Data(search::georadius),
         script: "> GEOADD g 13.361389 38.115556 Palermo 15.087269 37.502669 Catania\n2\n\
             > GEORADIUS g 15 37 200 km WITHDIST ASC\n1) 1) Catania\n   2) 56.4413\n\
@@ -194,7 +195,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             "`GEOSEARCH` and `GEOSEARCHSTORE` with `BYRADIUS` and `FROMMEMBER`",
         ),
         history: &[("6.2.0", "ANY."), ("7.0.0", "Case-insensitive units.")],
-        is_mergeable: true,
+        merge: Merge::Always,
         run: Run::Data(search::georadiusbymember),
         script: "> GEOADD g 13.361389 38.115556 Palermo 15.087269 37.502669 Catania\n2\n\
             > GEORADIUSBYMEMBER g Palermo 100 km\n1) Palermo\n> GEORADIUSBYMEMBER g x 100 km\n\
@@ -279,7 +280,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         summary: "Stores the members in a circle, a box or a polygon.",
         complexity: SEARCH_COST,
         history: &[("7.0.0", "Case-insensitive units."), ("9.0.0", "BYPOLYGON (Valkey).")],
-        is_mergeable: true,
+        merge: Merge::Always,
         run: Run::Data(search::geosearchstore),
         script: "> GEOADD {g} 13.361389 38.115556 Palermo 15.087269 37.502669 Catania\n2\n\
             > GEOSEARCHSTORE {g}near {g} FROMLONLAT 15 37 BYRADIUS 100 km\n1\n\

@@ -6,6 +6,7 @@ use slotward_crdt::Kind as ElementKind;
 use slotward_keyspace::{Expiring, HashView, Item, Key};
 use slotward_resp::Protocol;
 
+use crate::active::Merge;
 use crate::arg::Arg;
 use crate::call::Call;
 use crate::command::{Arity, Command, Deprecated, Flags, Group, Run};
@@ -46,7 +47,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         summary: "Sets fields of a hash and returns the number added.",
         complexity: PER_FIELD,
         history: &[("4.0.0", "Several fields.")],
-        is_mergeable: true,
+        merge: Merge::Always,
         run: Run::Data(hset),
         script: "> HSET h a 1 b 2\n2\n> HSET h a 3 c 4\n1\n> HGET h a\n3\n> HSET h a\n\
             (error) ERR wrong number of arguments for 'hset' command\n> HSET h a 1 b\n\
@@ -59,7 +60,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         summary: "Sets fields of a hash.",
         complexity: PER_FIELD,
         deprecated: Some(Deprecated { since: "4.0.0", replaced_by: "`HSET` with several fields" }),
-        is_mergeable: true,
+        merge: Merge::Always,
         run: Run::Data(hmset),
         script: "> HMSET h a 1 b 2\nOK\n> HMGET h a b c\n1) 1\n2) 2\n3) (nil)\n",
         ..hash_command("hmset", Arity::AtLeast(4), WRITE_OOM_FAST)
@@ -68,7 +69,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         keys: &[KeySpec::at(1, Access::ADD)],
         args: &[Arg::key("key"), Arg::string("field"), Arg::string("value")],
         summary: "Sets a field of a hash if it has no such field.",
-        is_mergeable: true,
+        merge: Merge::Always,
         run: Run::Data(hsetnx),
         script: "> HSETNX h a 1\n1\n> HSETNX h a 2\n0\n> HGET h a\n1\n",
         ..hash_command("hsetnx", Arity::Exactly(4), WRITE_OOM_FAST)
@@ -152,7 +153,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         summary: "Removes fields and returns the number removed.",
         complexity: PER_FIELD,
         history: &[("2.4.0", "Several fields.")],
-        is_mergeable: true,
+        merge: Merge::Always,
         run: Run::Data(hdel),
         script: "> HSET h a 1 b 2\n2\n> HDEL h a x\n1\n> HDEL h b\n1\n> EXISTS h\n0\n",
         ..hash_command("hdel", Arity::AtLeast(3), WRITE_FAST)
@@ -161,7 +162,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         keys: &[KeySpec::at(1, Access::READ_UPDATE)],
         args: &[Arg::key("key"), Arg::string("field"), Arg::integer("increment")],
         summary: "Increments a field by an integer.",
-        is_mergeable: true,
+        merge: Merge::Always,
         run: Run::Data(hincrby),
         script: "> HINCRBY h n 5\n5\n> HINCRBY h n -7\n-2\n> HSET h s x\n1\n> HINCRBY h s 1\n\
             (error) ERR hash value is not an integer\n> HSET h n 9223372036854775807\n0\n\
@@ -173,7 +174,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         args: &[Arg::key("key"), Arg::string("field"), Arg::double("increment")],
         since: "2.6.0",
         summary: "Increments a field by a floating-point number.",
-        is_mergeable: true,
+        merge: Merge::Always,
         run: Run::Data(hincrbyfloat),
         script: "> HINCRBYFLOAT h n 10.5\n10.5\n> HINCRBYFLOAT h n 0.1\n10.6\n> HSET h s x\n1\n\
             > HINCRBYFLOAT h s 1\n(error) ERR hash value is not a float\n",

@@ -4,6 +4,7 @@ use slotward_crdt::Kind as ElementKind;
 use slotward_keyspace::{Expiring, HashView, Key};
 use slotward_types::UnixMillis;
 
+use crate::active::Merge;
 use crate::arg::Arg;
 use crate::call::Call;
 use crate::command::{Arity, Command, Flags, Group, Run};
@@ -37,7 +38,16 @@ const PER_FIELD: &str = "O(N) with the number of fields.";
 const fn row(name: &'static str, since: &'static str, arity: u16, flags: Flags) -> Command {
     let arity = Arity::AtLeast(arity);
     let complexity = PER_FIELD;
-    Command { name, since, arity, flags, complexity, group: Group::Hash, ..Command::BLANK }
+    Command {
+        name,
+        since,
+        arity,
+        flags,
+        complexity,
+        group: Group::Hash,
+        merge: Merge::SinceV2,
+        ..Command::BLANK
+    }
 }
 
 const fn setter(name: &'static str, summary: &'static str, args: &'static [Arg]) -> Command {
@@ -201,7 +211,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         keys: &[KeySpec::at(1, Access::POP)],
         args: &[Arg::key("key"), FIELDS],
         summary: "Returns the values of fields and removes them.",
-        is_mergeable: true,
+        merge: Merge::Always,
         run: Run::Data(hgetdel),
         script: "> HSET h a 1 b 2\n2\n> HGETDEL h FIELDS 2 a x\n1) 1\n2) (nil)\n\
             > HGETDEL h FIELDS 1 b\n1) 2\n> EXISTS h\n0\n",
@@ -290,12 +300,9 @@ fn hgetdel(call: &mut Call<'_>) -> Result<(), CmdError> {
         }
         if hash.remove(field) {
             changes.removed.push(field);
-            call.effects.elements.removed(&key, ElementKind::Hash, field);
         }
     }
-    if hash.is_empty() {
-        call.effects.elements.emptied(&key);
-    }
+
     changes.finish(call, &HASH, &key, UnixMillis(0));
     Ok(())
 }
@@ -420,6 +427,13 @@ fn hsetex(call: &mut Call<'_>) -> Result<(), CmdError> {
         }
         call.effects.add_changes(pairs.len() as u64);
         propagate_set(call, &key, &options, &args);
+        let fields = pairs.iter().map(|(field, _)| *field);
+        call.effects.elements.assigned_with_ttl(
+            &key,
+            ElementKind::Hash,
+            fields,
+            options.expires_at,
+        );
         call.notify_fields("hset", key.bytes, pairs.iter().map(|(field, _)| *field));
         if options.expires_at.is_some() {
             call.notify_fields("hexpire", key.bytes, pairs.iter().map(|(field, _)| *field));

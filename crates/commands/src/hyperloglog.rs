@@ -4,6 +4,7 @@
 
 use slotward_keyspace::{ExpiryPolicy, Key};
 
+use crate::active::Merge;
 use crate::arg::Arg;
 use crate::call::Call;
 use crate::command::{Arity, Command, Flags, Group, Run};
@@ -26,6 +27,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         args: &[Arg::key("key"), Arg::string("element").optional().multiple()],
         summary: "Adds elements to a HyperLogLog and returns whether it changed.",
         complexity: "O(1) for each element.",
+        merge: Merge::SinceV2,
         run: Run::Data(pfadd),
         script: "> PFADD h a b c\n1\n> PFADD h a\n0\n> PFADD new\n1\n> PFCOUNT h new\n3\n\
             > SET s x\nOK\n> PFADD s a\n\
@@ -50,6 +52,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         args: &[Arg::key("destkey"), Arg::key("sourcekey").key_spec(1).optional().multiple()],
         summary: "Merges several HyperLogLogs into one.",
         complexity: "O(N) with the number of keys.",
+        merge: Merge::SinceV2,
         run: Run::Data(pfmerge),
         script: "> PFADD a 1 2 3\n1\n> PFADD b 3 4\n1\n> PFMERGE c a b\nOK\n> PFCOUNT c\n4\n",
         ..row("pfmerge", Arity::AtLeast(2), Flags::WRITE.union(Flags::DENYOOM))
@@ -127,6 +130,25 @@ pub(crate) fn registers(bytes: &[u8]) -> Option<Box<[u8]>> {
     Some(registers)
 }
 
+/// The union of two valid HyperLogLogs. If one contains the other, it is returned unchanged.
+pub(crate) fn union(first: &[u8], second: &[u8]) -> Option<Vec<u8>> {
+    /// The default of `hll-sparse-max-bytes`.
+    const SPARSE_BYTES_MAX: usize = 3000;
+    let pairs = registers(first)?.into_iter().zip(registers(second)?);
+    let higher = pairs.clone().enumerate().filter(|(_, (own, other))| other > own);
+    let updates: Vec<(usize, u8)> = higher.map(|(index, (_, other))| (index, other)).collect();
+    if updates.is_empty() {
+        return Some(first.to_vec());
+    }
+    if pairs.into_iter().all(|(own, other)| own <= other) {
+        return Some(second.to_vec());
+    }
+    let mut union = first.to_vec();
+    raise_all(&mut union, &updates, SPARSE_BYTES_MAX).ok()?;
+    sketch::invalidate_estimate(&mut union);
+    Some(union)
+}
+
 fn pfadd(call: &mut Call<'_>) -> Result<(), CmdError> {
     let key = call.key(1);
     let limit = call.settings.hll_sparse_bytes_max;
@@ -162,6 +184,7 @@ fn pfadd(call: &mut Call<'_>) -> Result<(), CmdError> {
         })?;
         call.effects.add_changes(1);
         call.notify(EventClass::STRING, "pfadd", key.bytes);
+        call.effects.elements.united(&key);
     }
     call.reply.integer(i64::from(raised));
     Ok(())
@@ -230,6 +253,7 @@ fn pfmerge(call: &mut Call<'_>) -> Result<(), CmdError> {
     call.effects.add_changes(1);
     // Redis uses the same event name.
     call.notify(EventClass::STRING, "pfadd", key.bytes);
+    call.effects.elements.united(&key);
     call.reply.ok();
     Ok(())
 }

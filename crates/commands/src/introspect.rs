@@ -2,6 +2,7 @@
 
 use slotward_resp::{Args, Reply};
 
+use crate::Group;
 use crate::arg::{Arg, ArgKind};
 use crate::command::{Command, Flags, Run};
 use crate::error::CmdError;
@@ -139,6 +140,7 @@ fn reply_docs(registry: &Registry, id: CommandId, reply: &mut Reply) {
     let command = registry.command(id);
     let subcommands = registry.subcommands(id);
     let pairs = 3
+        + usize::from(matches!(command.group, Group::Module(_)))
         + usize::from(!command.complexity.is_empty())
         + 3 * usize::from(command.deprecated.is_some())
         + usize::from(!command.history.is_empty())
@@ -148,6 +150,9 @@ fn reply_docs(registry: &Registry, id: CommandId, reply: &mut Reply) {
     reply_pair("summary", command.summary, reply);
     reply_pair("since", command.since, reply);
     reply_pair("group", command.group.name(), reply);
+    if let Group::Module(name) = command.group {
+        reply_pair("module", name, reply);
+    }
     if !command.complexity.is_empty() {
         reply_pair("complexity", command.complexity, reply);
     }
@@ -243,7 +248,9 @@ pub fn command_list(
     };
     let keep: Predicate<'_> = match filter.len() {
         0 => Box::new(|_| true),
-        3 if is(0, "FILTERBY") && is(1, "MODULE") => Box::new(|_| false),
+        3 if is(0, "FILTERBY") && is(1, "MODULE") => {
+            Box::new(|id| matches!(registry.command(id).group, Group::Module(name) if is(2, name)))
+        }
         3 if is(0, "FILTERBY") && is(1, "ACLCAT") => Box::new(|id| {
             let command = registry.command(id);
             command
@@ -256,7 +263,7 @@ pub fn command_list(
         }
         _ => return Err(CmdError::Syntax),
     };
-    let matching: Vec<CommandId> = registry.ids().filter(|id| keep(*id)).collect();
+    let matching: Vec<CommandId> = registry.current_ids().filter(|id| keep(*id)).collect();
     reply.set(matching.len());
     matching.iter().for_each(|id| reply.bulk(registry.full_name(*id).as_bytes()));
     Ok(())

@@ -15,6 +15,7 @@ pub(crate) mod read;
 pub(crate) mod scalar;
 #[cfg(test)]
 mod tests;
+mod tracking;
 
 use slotward_json::{
     BudgetExceeded, ChangeError, ChangeLimits, Changes, Document, FloatOverflow, Location,
@@ -23,6 +24,7 @@ use slotward_json::{
 use slotward_keyspace::{Db, Key};
 use slotward_resp::Args;
 
+use crate::active::Merge;
 use crate::arg::Arg;
 use crate::call::Call;
 use crate::command::{Arity, Command, Flags, Group, Run};
@@ -31,6 +33,7 @@ use crate::error::CmdError;
 use crate::keys::{Access, KeySpec};
 use crate::settings::DataSettings;
 use propagation::{Propagation, is_replayed, propagate_document};
+use tracking::Targets;
 
 const KEY: Arg = Arg::key("key");
 const PATH: Arg = Arg::string("path");
@@ -58,7 +61,17 @@ const fn json_command(
     let complexity = "O(N) with the size of the document.";
     let group = Group::Json;
     let run = Run::Data(run);
-    Command { name, arity, flags, group, complexity, since: "1.0.0", run, ..Command::BLANK }
+    Command {
+        name,
+        arity,
+        flags,
+        group,
+        complexity,
+        merge: Merge::SinceV2,
+        since: "1.0.0",
+        run,
+        ..Command::BLANK
+    }
 }
 
 macro_rules! impl_from_verbatim {
@@ -129,23 +142,30 @@ fn change_error(error: ChangeError, settings: &DataSettings) -> CmdError {
     }
 }
 
+/// Changes that have yet to be applied.
+struct Planned {
+    changes: Changes,
+    targets: Targets,
+}
+
 /// Applies the changes to the document at `key` and records the effects.
 fn apply(
     call: &mut Call<'_>,
     key: &Key<'_>,
-    changes: Changes,
+    Planned { changes, targets }: Planned,
     event: &'static str,
 ) -> Result<(), CmdError> {
     if changes.is_empty() {
         return Ok(());
     }
-    change(call, key, event, |document| changes.apply(document))
+    change(call, key, targets, event, |document| changes.apply(document))
 }
 
 /// Modifies the existing document at `key` and records the effects.
 fn change(
     call: &mut Call<'_>,
     key: &Key<'_>,
+    targets: Targets,
     event: &'static str,
     change: impl FnOnce(&mut Document) -> Result<(), ChangeError>,
 ) -> Result<(), CmdError> {
@@ -154,6 +174,7 @@ fn change(
         call.db.mark_unchanged();
         return Err(change_error(error, call.settings));
     }
+    targets.report(document, key, &mut call.effects.elements);
     record_change(call, key, event);
     Ok(())
 }
@@ -201,7 +222,7 @@ impl<'a> ResolvedPath<'a> {
             Value<'_>,
             &mut Changes,
         ) -> Result<Option<T>, CmdError>,
-    ) -> Result<(Vec<Option<T>>, Changes), CmdError> {
+    ) -> Result<(Vec<Option<T>>, Planned), CmdError> {
         let document = find(&mut call.db, &self.key)?.expect("the document exists");
         let mut changes = Changes::with_limits(change_limits(call.settings));
         let results = self
@@ -212,14 +233,20 @@ impl<'a> ResolvedPath<'a> {
                 visit(document, *location, document.at(*location), &mut changes)
             })
             .collect::<Result<Vec<_>, _>>()?;
-        Ok((results, changes))
+        let mut targets = Targets::new(&call.effects.elements);
+        for (location, _) in
+            self.locations.iter().zip(&results).filter(|(_, result)| result.is_some())
+        {
+            targets.add(document, *location);
+        }
+        Ok((results, Planned { changes, targets }))
     }
 
     /// Applies the changes of a command whose path follows its key.
     fn apply(
         &self,
         call: &mut Call<'a>,
-        changes: Changes,
+        changes: Planned,
         event: &'static str,
     ) -> Result<(), CmdError> {
         apply(call, &self.key, changes, event)?;

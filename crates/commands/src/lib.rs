@@ -62,14 +62,14 @@ mod vector;
 mod zset;
 
 pub use access_scope::{AccessScope, Channels, Databases};
-pub use active::{KeyspaceStore, is_mergeable, push_edit, unmergeable_error};
+pub use active::{KeyspaceStore, Merge, unmergeable_error};
 pub use arg::{Arg, ArgKind};
 pub use audit::{AuditLimit, format_audit_command, format_audit_error};
 pub use blocking::WaitFor;
 pub use call::{Call, IndirectAccess};
 pub use changes::{Changes, KeyChange};
 pub use command::{ACL_CATEGORIES, Arity, Command, Deprecated, Flags, Group, Run};
-pub use digest::{Digest, digest_content, digest_slot, digest_table, digest_value};
+pub use digest::{Digest, DigestScope, digest_content, digest_slot, digest_table, digest_value};
 pub use effects::{Effects, Event, EventClass, Expiration, take_expirations};
 pub use error::CmdError;
 pub use hash::import::Fieldsets;
@@ -100,6 +100,7 @@ pub fn all() -> impl Iterator<Item = &'static Command> {
         string::compare::COMMANDS,
         string::counter::COMMANDS,
         string::msetex::COMMANDS,
+        string::throttle::COMMANDS,
         bitmap::COMMANDS,
         bitfield::COMMANDS,
         hyperloglog::COMMANDS,

@@ -6,6 +6,7 @@ pub(crate) mod move_many;
 use slotward_keyspace::{End, Item, Key, List};
 use slotward_resp::Reply;
 
+use crate::active::Merge;
 use crate::arg::Arg;
 use crate::call::Call;
 use crate::command::{Arity, Command, Deprecated, Flags, Group, Run};
@@ -25,7 +26,7 @@ const SIDES: &[Arg] = &[Arg::word("left", "LEFT"), Arg::word("right", "RIGHT")];
 const VARIADIC_HISTORY: &[(&str, &str)] = &[("2.4.0", "Several elements.")];
 
 const fn list_command(name: &'static str, arity: Arity, flags: Flags) -> Command {
-    Command { name, arity, flags, group: Group::List, ..Command::BLANK }
+    Command { name, arity, flags, group: Group::List, merge: Merge::SinceV2, ..Command::BLANK }
 }
 
 /// Command table entries.
@@ -140,6 +141,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         since: "2.2.0",
         summary: "Inserts an element before or after the first occurrence of the pivot.",
         complexity: "O(N) with the number of elements before the pivot.",
+        merge: Merge::Never,
         run: Run::Data(linsert),
         script: "> RPUSH l a c\n2\n> LINSERT l BEFORE c b\n3\n> LINSERT l after x y\n-1\n\
             > LRANGE l 0 -1\n1) a\n2) b\n3) c\n> LINSERT absent BEFORE a b\n0\n\
@@ -278,6 +280,7 @@ fn push(call: &mut Call<'_>, end: End) -> Result<(), CmdError> {
     let list = call.db.list_or_new(&key)?;
     let elements = call.argv.from(2);
     let limits = &call.settings.limits;
+    call.effects.elements.pushed(&key, list.len(), end, elements.len());
     if elements.len() > 1 {
         list.prepare(elements.len(), elements.bytes_total(), limits);
     }
@@ -339,6 +342,7 @@ fn pop_one(call: &mut Call<'_>, key: &Key<'_>, end: End) -> Result<(), CmdError>
         call.reply.null();
         return Ok(());
     };
+    call.effects.elements.popped(key, list.len(), end, 1);
     list.pop_with(end, |item| reply_item(call.reply, item));
     list.shrink(&call.settings.limits);
     let emptied = list.is_empty();
@@ -352,6 +356,7 @@ fn pop_one(call: &mut Call<'_>, key: &Key<'_>, end: End) -> Result<(), CmdError>
 fn pop_many(call: &mut Call<'_>, key: &Key<'_>, end: End, count: usize) -> Result<usize, CmdError> {
     let list = call.db.list_mut(key)?.ok_or(CmdError::NoSuchKey)?;
     let count = count.min(list.len());
+    call.effects.elements.popped(key, list.len(), end, count);
     call.reply.array(count);
     for _ in 0..count {
         list.pop_with(end, |item| reply_item(call.reply, item));
@@ -368,6 +373,7 @@ fn pop_many(call: &mut Call<'_>, key: &Key<'_>, end: End, count: usize) -> Resul
 fn delete_if_emptied(call: &mut Call<'_>, key: &Key<'_>, emptied: bool) {
     if emptied {
         call.db.remove_if_empty(key);
+        call.effects.elements.emptied(key);
         call.notify(EventClass::GENERIC, "del", key.bytes);
     }
 }
@@ -419,6 +425,7 @@ fn lset(call: &mut Call<'_>) -> Result<(), CmdError> {
     let element = call.arg(3);
     let index = resolve_index(index, len).ok_or(CmdError::IndexOutOfRange)?;
     let list = call.db.list_mut(&key)?.ok_or(CmdError::NoSuchKey)?;
+    call.effects.elements.assigned_at(&key, len, index);
     let replaced = list.set(index, element, &call.settings.limits);
     debug_assert!(replaced, "the index was checked");
     list.shrink(&call.settings.limits);
@@ -470,6 +477,18 @@ fn lrange(call: &mut Call<'_>) -> Result<(), CmdError> {
     Ok(())
 }
 
+/// The elements that `LREM` removes, ascending.
+fn indexes_to_remove(list: &List, count: i64, element: &[u8]) -> Vec<usize> {
+    let search = LposOptions {
+        rank: if count < 0 { -1 } else { 1 },
+        count: Some(count.saturating_abs()),
+        max_len: 0,
+    };
+    let mut indexes = search.run(list, Item::of(element));
+    indexes.sort_unstable();
+    indexes
+}
+
 fn lrem(call: &mut Call<'_>) -> Result<(), CmdError> {
     let count = call.int(2)?;
     let element = call.arg(3);
@@ -479,6 +498,12 @@ fn lrem(call: &mut Call<'_>) -> Result<(), CmdError> {
         return Ok(());
     };
     let limits = &call.settings.limits;
+    if call.effects.elements.are_tracked() {
+        // From the back, so that the remaining indexes stay valid.
+        for (done, index) in indexes_to_remove(list, count, element).into_iter().rev().enumerate() {
+            call.effects.elements.removed_at(&key, list.len() - done, index..index + 1);
+        }
+    }
     let removed = list.remove(count, element, limits);
     list.shrink(limits);
     let emptied = list.is_empty();
@@ -504,6 +529,8 @@ fn ltrim(call: &mut Call<'_>) -> Result<(), CmdError> {
     let old_len = list.len();
     let (start, end) = resolve_range(start, stop, old_len);
     list.trim(start, end);
+    call.effects.elements.removed_at(&key, old_len, end..old_len);
+    call.effects.elements.removed_at(&key, end, 0..start);
     list.shrink(&call.settings.limits);
     let removed = old_len - list.len();
     let emptied = list.is_empty();
@@ -630,13 +657,17 @@ fn move_one(call: &mut Call<'_>, from: End, to: End) -> Result<(), CmdError> {
     call.db.list(&target)?;
     let limits = &call.settings.limits;
     let list = call.db.list_mut(&source)?.ok_or(CmdError::NoSuchKey)?;
+    call.effects.elements.popped(&source, list.len(), from, 1);
     let element = list.pop_with(from, |item| item.to_vec()).ok_or(CmdError::NoSuchKey)?;
     list.shrink(limits);
     // Push before deleting an emptied source, since both may be the same key.
-    call.db.list_or_new(&target)?.push(to, &element, limits);
+    let list = call.db.list_or_new(&target)?;
+    call.effects.elements.pushed(&target, list.len(), to, 1);
+    list.push(to, &element, limits);
     call.notify(EventClass::LIST, push_event(to), target.bytes);
     call.notify(EventClass::LIST, pop_event(from), source.bytes);
     if call.db.remove_if_empty(&source) {
+        call.effects.elements.emptied(&source);
         call.notify(EventClass::GENERIC, "del", source.bytes);
     }
     call.effects.add_changes(1);

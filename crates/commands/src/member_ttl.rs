@@ -3,6 +3,7 @@
 mod add;
 mod rows;
 
+use slotward_crdt::Kind as ElementKind;
 use slotward_keyspace::{Expiring, ExpiryPolicy, Key, Kind};
 use slotward_types::UnixMillis;
 
@@ -35,6 +36,7 @@ pub(crate) const EXPIRY_ARGS: [Arg; 4] = [
 /// The names that one type uses.
 pub(crate) struct Family {
     kind: Kind,
+    pub(crate) element: ElementKind,
     class: EventClass,
     /// Precedes the number of members.
     keyword: &'static str,
@@ -49,6 +51,7 @@ pub(crate) struct Family {
 
 pub(crate) static HASH: Family = Family {
     kind: Kind::Hash,
+    element: ElementKind::Hash,
     class: EventClass::HASH,
     keyword: "FIELDS",
     expire_command: b"HPEXPIREAT",
@@ -60,6 +63,7 @@ pub(crate) static HASH: Family = Family {
 
 pub(crate) static SET: Family = Family {
     kind: Kind::Set,
+    element: ElementKind::Set,
     class: EventClass::SET,
     keyword: "MEMBERS",
     expire_command: b"SPEXPIREAT",
@@ -71,6 +75,7 @@ pub(crate) static SET: Family = Family {
 
 pub(crate) static ZSET: Family = Family {
     kind: Kind::ZSet,
+    element: ElementKind::SortedSet,
     class: EventClass::ZSET,
     keyword: "MEMBERS",
     expire_command: b"ZPEXPIREAT",
@@ -299,6 +304,13 @@ impl<'a> Changes<'a> {
             return;
         }
         call.effects.add_changes(count as u64);
+        let elements = &mut call.effects.elements;
+        elements.member_expiries(
+            key,
+            family.element,
+            self.expiring.iter().chain(&self.persisted).copied(),
+        );
+        self.removed.iter().for_each(|member| elements.removed(key, family.element, member));
         family.propagate_expiry(call, key, Some(at), &self.expiring);
         family.propagate_expiry(call, key, None, &self.persisted);
         if !self.removed.is_empty() {
@@ -316,6 +328,7 @@ impl<'a> Changes<'a> {
             }
         }
         if call.db.remove_if_empty(key) {
+            call.effects.elements.emptied(key);
             call.notify(EventClass::GENERIC, "del", key.bytes);
         }
     }

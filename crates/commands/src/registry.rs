@@ -2,6 +2,9 @@
 
 use slotward_resp::Args;
 
+use std::mem::discriminant;
+
+use crate::active::Merge;
 use crate::arg::{Arg, ArgKind};
 use crate::command::{ACL_CATEGORIES, Command, Flags, Run};
 use crate::error::CmdError;
@@ -54,7 +57,7 @@ pub enum KeyShape {
 #[error("ERR Invalid arguments specified for command")]
 pub struct KeysError;
 
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 struct Row {
     command: &'static Command,
     full_name: Box<str>,
@@ -64,10 +67,14 @@ struct Row {
     subcommands: Vec<CommandId>,
 }
 
-/// All commands of a node. Built once.
-#[derive(Debug)]
+/// All commands of a node. Immutable: loading a module creates another registry.
+#[derive(Debug, Default)]
 pub struct Registry {
     rows: Vec<Row>,
+    /// The rows after this many are those of modules, including unloaded ones.
+    built_in_len: usize,
+    /// The ACL categories that modules have added.
+    module_categories: Vec<&'static str>,
     top_level: Vec<CommandId>,
     /// Open addressing by [`FoldedName::hash`]. The size is a power of two, with a load factor of
     /// at most 1/4.
@@ -152,22 +159,76 @@ impl Registry {
     /// # Panics
     /// If two commands share a name.
     pub fn from_commands(rows: impl IntoIterator<Item = &'static Command>) -> Registry {
-        let mut registry =
-            Registry { rows: Vec::new(), top_level: Vec::new(), buckets: Vec::new() };
-        for command in rows {
-            let id = registry.add(command, command.name.into());
-            registry.top_level.push(id);
-            for subcommand in command.subcommands {
-                let name = format!("{}|{}", command.name, subcommand.name);
-                let sub_id = registry.add(subcommand, name.into());
-                registry.rows[id.index()].subcommands.push(sub_id);
-            }
-        }
-        registry.buckets = vec![None; (registry.top_level.len() * 4).next_power_of_two()];
-        for at in 0..registry.top_level.len() {
-            registry.insert_bucket(registry.top_level[at]);
-        }
+        let mut registry = Registry::default();
+        rows.into_iter().for_each(|command| registry.add_top_level(command, Registry::add));
+        registry.built_in_len = registry.rows.len();
+        registry.build_buckets();
         registry
+    }
+
+    /// Returns a registry of the built-in commands and these commands of modules. Every ID stays valid,
+    /// and keeps its name: transactions and statistics may still refer to it.
+    ///
+    /// # Panics
+    /// If a name is not [available](Registry::is_available).
+    pub fn with_modules(
+        &self,
+        commands: &[&'static Command],
+        categories: Vec<&'static str>,
+    ) -> Registry {
+        let is_kept = |id: &CommandId| {
+            let name = self.full_name(*id);
+            !name.contains('|') && !commands.iter().any(|command| command.name == name)
+        };
+        let mut registry = Registry {
+            rows: self.rows.clone(),
+            built_in_len: self.built_in_len,
+            module_categories: categories,
+            top_level: self.built_in_ids().filter(is_kept).collect(),
+            buckets: Vec::new(),
+        };
+        commands
+            .iter()
+            .for_each(|command| registry.add_top_level(command, Registry::add_or_replace));
+        registry.build_buckets();
+        registry
+    }
+
+    /// Whether a module may register a command of this name.
+    pub fn is_available(&self, name: &str) -> bool {
+        self.by_name(name.as_bytes())
+            .is_none_or(|id| self.is_built_in(id) && name == crate::string::throttle::NAME)
+    }
+
+    fn add_top_level(
+        &mut self,
+        command: &'static Command,
+        add: fn(&mut Registry, &'static Command, Box<str>) -> CommandId,
+    ) {
+        let id = add(self, command, command.name.into());
+        self.top_level.push(id);
+        for subcommand in command.subcommands {
+            let sub_id =
+                add(self, subcommand, format!("{}|{}", command.name, subcommand.name).into());
+            self.rows[id.index()].subcommands.push(sub_id);
+        }
+    }
+
+    /// Gives a module's command the ID that it had when it was last loaded.
+    fn add_or_replace(&mut self, command: &'static Command, full_name: Box<str>) -> CommandId {
+        let earlier = self.ids().skip(self.built_in_len).find(|id| {
+            self.full_name(*id) == &*full_name
+                && discriminant(&self.command(*id).run) == discriminant(&command.run)
+        });
+        let added = self.add(command, full_name);
+        earlier.inspect(|id| drop(self.rows.swap_remove(id.index()))).unwrap_or(added)
+    }
+
+    fn build_buckets(&mut self) {
+        self.buckets = vec![None; (self.top_level.len() * 4).next_power_of_two()];
+        for at in 0..self.top_level.len() {
+            self.insert_bucket(self.top_level[at]);
+        }
     }
 
     fn add(&mut self, command: &'static Command, full_name: Box<str>) -> CommandId {
@@ -281,7 +342,7 @@ impl Registry {
             .iter()
             .any(|keys| keys.access.contains(Access::INCOMPLETE) || Span::of(keys).is_none());
         let mut flags = row.command.flags;
-        if row.command.is_write() && !row.command.is_mergeable {
+        if row.command.is_write() && row.command.merge == Merge::Never {
             flags = flags.union(Flags::UNMERGEABLE);
         }
         if movable { flags.union(Flags::MOVABLEKEYS) } else { flags }
@@ -317,7 +378,35 @@ impl Registry {
         &self.top_level
     }
 
-    /// All commands and subcommands.
+    /// The names of all ACL categories, including those of modules.
+    pub fn categories(&self) -> impl Iterator<Item = &'static str> {
+        ACL_CATEGORIES.iter().chain(&self.module_categories).copied()
+    }
+
+    /// Like [`Registry::is_in_category`], for the lowercase name of any category.
+    pub fn has_category(&self, id: CommandId, name: &str) -> bool {
+        category(name.as_bytes()).map_or_else(
+            || self.command(id).categories.contains(&name),
+            |index| self.is_in_category(id, index),
+        )
+    }
+
+    /// Whether the command does not belong to a loadable module.
+    pub fn is_built_in(&self, id: CommandId) -> bool {
+        id.index() < self.built_in_len
+    }
+
+    /// The built-in commands and subcommands. They have the lowest IDs.
+    pub fn built_in_ids(&self) -> impl ExactSizeIterator<Item = CommandId> + use<> {
+        self.ids().take(self.built_in_len)
+    }
+
+    /// The commands and subcommands that can be called.
+    pub fn current_ids(&self) -> impl Iterator<Item = CommandId> {
+        self.ids().filter(|id| self.by_name(self.full_name(*id).as_bytes()) == Some(*id))
+    }
+
+    /// All commands and subcommands, including those of unloaded modules.
     pub fn ids(&self) -> impl ExactSizeIterator<Item = CommandId> + use<> {
         (0..self.rows.len() as u16).map(CommandId)
     }

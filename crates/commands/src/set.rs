@@ -6,6 +6,7 @@ use slotward_crdt::Kind as ElementKind;
 use slotward_keyspace::{Db, Expiring, Item, Key, Set, SetView, Value, ValueRef};
 use slotward_resp::Args;
 
+use crate::active::Merge;
 use crate::arg::Arg;
 use crate::call::Call;
 use crate::command::{Arity, Command, Flags, Group, Run};
@@ -47,7 +48,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         summary: "Adds members to a set and returns the number added.",
         complexity: PER_MEMBER,
         history: VARIADIC_HISTORY,
-        is_mergeable: true,
+        merge: Merge::Always,
         run: Run::Data(sadd),
         script: "> SADD s a b a\n2\n> SADD s b\n0\n> SET k x\nOK\n> SADD k a\n\
             (error) WRONGTYPE Operation against a key holding the wrong kind of value\n",
@@ -59,7 +60,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         summary: "Removes members from a set and returns the number removed.",
         complexity: PER_MEMBER,
         history: VARIADIC_HISTORY,
-        is_mergeable: true,
+        merge: Merge::Always,
         run: Run::Data(srem),
         script: "> SADD s a b\n2\n> SREM s a x\n1\n> SREM s b\n1\n> EXISTS s\n0\n",
         ..set_command("srem", Arity::AtLeast(3), WRITE_FAST)
@@ -68,7 +69,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         keys: &[KeySpec::at(1, Access::POP), KeySpec::at(2, Access::ADD)],
         args: &[Arg::key("source"), Arg::key("destination").key_spec(1), Arg::string("member")],
         summary: "Moves a member from a set to another.",
-        is_mergeable: true,
+        merge: Merge::Always,
         run: Run::Data(smove),
         script: "> SADD {s}1 a b\n2\n> SMOVE {s}1 {s}2 a\n1\n> SMOVE {s}1 {s}2 x\n0\n\
             > SMOVE {s}1 {s}1 b\n1\n> SMEMBERS {s}2\n1) a\n",
@@ -117,7 +118,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         complexity: "O(N) with the number of members returned.",
         history: &[("3.2.0", "A count.")],
         tips: &["nondeterministic_output"],
-        is_mergeable: true,
+        merge: Merge::Always,
         run: Run::Data(spop),
         script: "> SADD s a\n1\n> SPOP s 0\n(empty array)\n> SPOP s\na\n> SPOP s\n(nil)\n> SPOP s 1\n\
             (empty array)\n> SADD s a\n1\n> SPOP s 5\n1) a\n> EXISTS s\n0\n> SPOP s -1\n\
@@ -152,7 +153,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         args: STORE,
         summary: "Computes the intersection of sets and stores it.",
         complexity: "O(N*M) with N members in the smallest of M sets.",
-        is_mergeable: true,
+        merge: Merge::Always,
         run: Run::Data(sinterstore),
         script: "> SADD {s}1 1 2\n2\n> SADD {s}2 2 3\n2\n> SINTERSTORE {s}3 {s}1 {s}2\n1\n\
             > SMEMBERS {s}3\n1) 2\n> SINTERSTORE {s}3 {s}1 {s}absent\n0\n> EXISTS {s}3\n0\n",
@@ -173,7 +174,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         args: STORE,
         summary: "Computes the union of sets and stores it.",
         complexity: ALL_SETS_COMPLEXITY,
-        is_mergeable: true,
+        merge: Merge::Always,
         run: Run::Data(sunionstore),
         script: "> SADD {s}1 1 2\n2\n> SUNIONSTORE {s}2 {s}1 {s}absent\n2\n> SUNIONSTORE {s}2 {s}x\n0\n\
             > EXISTS {s}2\n0\n",
@@ -194,7 +195,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         args: STORE,
         summary: "Computes the difference between the first set and the others, and stores it.",
         complexity: ALL_SETS_COMPLEXITY,
-        is_mergeable: true,
+        merge: Merge::Always,
         run: Run::Data(sdiffstore),
         script: "> SADD {s}1 1 2\n2\n> SADD {s}2 2\n1\n> SDIFFSTORE {s}1 {s}1 {s}2\n1\n> SMEMBERS {s}1\n\
             1) 1\n",
@@ -290,7 +291,7 @@ fn smove(call: &mut Call<'_>) -> Result<(), CmdError> {
     let set = call.db.set_mut(&source)?.ok_or(CmdError::NoSuchKey)?;
     set.remove(member);
     call.effects.elements.removed(&source, ElementKind::Set, member);
-    call.effects.elements.assigned(&target, ElementKind::Set, [member]);
+    call.effects.elements.assigned_with_ttl(&target, ElementKind::Set, [member], expires_at);
     let emptied = set.is_empty();
     call.notify(EventClass::SET, "srem", source.bytes);
     delete_if_emptied(call, &source, emptied);

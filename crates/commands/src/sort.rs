@@ -7,6 +7,7 @@ use slotward_keyspace::{Item, Key, List, Value, ValueRef};
 use slotward_resp::Args;
 
 use crate::access_scope::AccessScope;
+use crate::active::Merge;
 use crate::arg::Arg;
 use crate::call::Call;
 use crate::command::{Arity, Command, Flags, Run};
@@ -48,7 +49,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         since: "1.0.0",
         summary: "Returns or stores the elements of a list, set or sorted set in order.",
         complexity: "O(N+M*log(M)) with N elements, M of which are returned.",
-        is_mergeable: true,
+        merge: Merge::Always,
         run: Run::Data(sort),
         script: "> RPUSH l 3 1 2\n3\n> SORT l\n1) 1\n2) 2\n3) 3\n> SORT l DESC LIMIT 0 2\n1) 3\n2) 2\n\
             > SORT l STORE m\n3\n> LRANGE m 0 -1\n1) 1\n2) 2\n3) 3\n> SORT none STORE m\n0\n\
@@ -151,9 +152,7 @@ impl<'a> Options<'a> {
                     index += 1;
                 }
                 b"STORE" if remaining >= 1 && may_store => {
-                    if call.effects.elements.are_tracked() {
-                        return Err(crate::unmergeable_error("SORT with STORE"));
-                    }
+                    call.effects.elements.check(Merge::SinceV2, || "SORT with STORE".to_owned())?;
                     options.store = Some(index + 1);
                     index += 1;
                 }
@@ -402,6 +401,7 @@ fn store(call: &mut Call<'_>, index: usize, output: &[Option<Vec<u8>>]) {
     let key = call.key(index);
     if output.is_empty() {
         if call.db.remove(&key) {
+            call.effects.elements.deleted(&key);
             call.effects.add_changes(1);
             call.notify(EventClass::GENERIC, "del", key.bytes);
         }
@@ -411,6 +411,7 @@ fn store(call: &mut Call<'_>, index: usize, output: &[Option<Vec<u8>>]) {
             list.push_back(item.as_deref().unwrap_or(b""), call.db.limits());
         }
         call.db.insert(&key, Value::List(list), None);
+        call.effects.elements.replaced(&key);
         call.effects.add_changes(output.len() as u64);
         call.notify(EventClass::LIST, "sortstore", key.bytes);
     }

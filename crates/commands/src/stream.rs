@@ -3,6 +3,7 @@
 //! Time-dependent commands propagate their outcome: `XADD` with an explicit ID and an exact trim,
 //! deliveries as `XCLAIM` with time and count, and group progress as `XGROUP SETID`.
 
+mod active;
 mod add;
 mod claim;
 mod delete;
@@ -18,6 +19,7 @@ mod rows;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use active::{LATE_CONSUMER, LATE_OPTIONS, is_late};
 pub(crate) use rows::{COMMANDS, GROUP_COMMANDS};
 
 use crate::error::CmdError;

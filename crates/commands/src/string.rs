@@ -4,6 +4,7 @@ pub(crate) mod compare;
 pub(crate) mod counter;
 pub(crate) mod msetex;
 mod options;
+pub(crate) mod throttle;
 
 use std::ops::RangeInclusive;
 
@@ -13,6 +14,7 @@ use slotward_resp::{Args, Reply};
 use slotward_types::UnixMillis;
 
 use crate::access_scope::AccessScope;
+use crate::active::Merge;
 use crate::arg::Arg;
 use crate::call::Call;
 use crate::command::{Arity, Command, Deprecated, Flags, Group, Run};
@@ -97,7 +99,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             ("7.0.0", "GET together with NX."),
             ("8.4.0", "IFEQ, IFNE, IFDEQ and IFDNE."),
         ],
-        is_mergeable: true,
+        merge: Merge::Always,
         run: Run::Data(set),
         script: "> SET k 1\nOK\n> SET k 2 NX\n(nil)\n> SET k 2 XX GET\n1\n> SET k 3 EX 100\nOK\n\
             > TTL k\n100\n> SET k 4 KEEPTTL\nOK\n> TTL k\n100\n> SET k 5\nOK\n> TTL k\n-1\n\
@@ -114,7 +116,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         since: "1.0.0",
         summary: "Sets the key to a string and returns the old value.",
         deprecated: Some(Deprecated { since: "6.2.0", replaced_by: "`SET` with `GET`" }),
-        is_mergeable: true,
+        merge: Merge::Always,
         run: Run::Data(getset),
         script: "> GETSET k a\n(nil)\n> GETSET k b\na\n",
         ..string_command("getset", Arity::Exactly(3), WRITE_OOM_FAST)
@@ -124,7 +126,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         args: &[Arg::key("key")],
         since: "6.2.0",
         summary: "Returns the string at the key and removes the key.",
-        is_mergeable: true,
+        merge: Merge::Always,
         run: Run::Data(getdel),
         script: "> SET k a\nOK\n> GETDEL k\na\n> GETDEL k\n(nil)\n",
         ..string_command("getdel", Arity::Exactly(2), Flags::WRITE.union(Flags::FAST))
@@ -147,7 +149,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         ],
         since: "6.2.0",
         summary: "Returns the string at the key and optionally changes its TTL.",
-        is_mergeable: true,
+        merge: Merge::Always,
         run: Run::Data(getex),
         script: "> SET k a\nOK\n> GETEX k EX 50\na\n> TTL k\n50\n> GETEX k PERSIST\na\n\
             > TTL k\n-1\n> GETEX k PXAT 1\na\n> GET k\n(nil)\n> GETEX k KEEPTTL\n\
@@ -160,7 +162,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         since: "1.0.0",
         summary: "Sets the key to a string unless it exists.",
         deprecated: Some(Deprecated { since: "2.6.12", replaced_by: "`SET` with `NX`" }),
-        is_mergeable: true,
+        merge: Merge::Always,
         run: Run::Data(setnx),
         script: "> SETNX k a\n1\n> SETNX k b\n0\n> GET k\na\n",
         ..string_command("setnx", Arity::Exactly(3), WRITE_OOM_FAST)
@@ -171,7 +173,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         since: "2.0.0",
         summary: "Sets the key to a string with a TTL in seconds.",
         deprecated: Some(Deprecated { since: "2.6.12", replaced_by: "`SET` with `EX`" }),
-        is_mergeable: true,
+        merge: Merge::Always,
         run: Run::Data(setex),
         script: "> SETEX k 10 a\nOK\n> TTL k\n10\n> SETEX k 0 a\n\
             (error) ERR invalid expire time in 'setex' command\n",
@@ -183,7 +185,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         since: "2.6.0",
         summary: "Sets the key to a string with a TTL in milliseconds.",
         deprecated: Some(Deprecated { since: "2.6.12", replaced_by: "`SET` with `PX`" }),
-        is_mergeable: true,
+        merge: Merge::Always,
         run: Run::Data(psetex),
         script: "> PSETEX k 10000 a\nOK\n> PTTL k\n10000\n> PSETEX k -1 a\n\
             (error) ERR invalid expire time in 'psetex' command\n",
@@ -196,7 +198,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         summary: "Sets several keys to strings atomically.",
         complexity: "O(N) with the number of keys.",
         tips: &["request_policy:multi_shard", "response_policy:all_succeeded"],
-        is_mergeable: true,
+        merge: Merge::Always,
         run: Run::Data(mset),
         script: "> MSET a 1 b 2\nOK\n> MGET a b\n1) 1\n2) 2\n> MSET a 1 b\n\
             (error) ERR wrong number of arguments for 'mset' command\n",
@@ -208,7 +210,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         since: "1.0.1",
         summary: "Sets several keys to strings if none of them exists.",
         complexity: "O(N) with the number of keys.",
-        is_mergeable: true,
+        merge: Merge::Always,
         run: Run::Data(msetnx),
         script: "> MSETNX a 1 b 2\n1\n> MSETNX b 3 c 4\n0\n> MGET a b c\n1) 1\n2) 2\n3) (nil)\n",
         ..string_command("msetnx", Arity::AtLeast(3), WRITE_OOM)
@@ -231,7 +233,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         since: "2.0.0",
         summary: "Appends to the string at the key and returns its new length.",
         complexity: "O(1) amortised.",
-        is_mergeable: true,
+        merge: Merge::Always,
         run: Run::Data(append),
         script: "> APPEND k hello\n5\n> APPEND k _there\n11\n> GET k\nhello_there\n",
         ..string_command("append", Arity::Exactly(3), WRITE_OOM_FAST)
@@ -251,7 +253,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         args: &[Arg::key("key")],
         since: "1.0.0",
         summary: "Increments the integer at the key by 1.",
-        is_mergeable: true,
+        merge: Merge::Always,
         run: Run::Data(incr),
         script: "> INCR n\n1\n> INCR n\n2\n> SET n x\nOK\n> INCR n\n\
             (error) ERR value is not an integer or out of range\n\
@@ -264,7 +266,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         args: &[Arg::key("key")],
         since: "1.0.0",
         summary: "Decrements the integer at the key by 1.",
-        is_mergeable: true,
+        merge: Merge::Always,
         run: Run::Data(decr),
         script: "> DECR n\n-1\n> SET n 10 EX 100\nOK\n> DECR n\n9\n> TTL n\n100\n",
         ..string_command("decr", Arity::Exactly(2), WRITE_OOM_FAST)
@@ -274,7 +276,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         args: &[Arg::key("key"), Arg::integer("increment")],
         since: "1.0.0",
         summary: "Increments the integer at the key by the given amount.",
-        is_mergeable: true,
+        merge: Merge::Always,
         run: Run::Data(incrby),
         script: "> INCRBY n 5\n5\n> INCRBY n -7\n-2\n> INCRBY n x\n\
             (error) ERR value is not an integer or out of range\n",
@@ -285,7 +287,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         args: &[Arg::key("key"), Arg::integer("decrement")],
         since: "1.0.0",
         summary: "Decrements the integer at the key by the given amount.",
-        is_mergeable: true,
+        merge: Merge::Always,
         run: Run::Data(decrby),
         script: "> DECRBY n 5\n-5\n> DECRBY n -9223372036854775808\n\
             (error) ERR decrement would overflow\n",
@@ -296,7 +298,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         args: &[Arg::key("key"), Arg::double("increment")],
         since: "2.6.0",
         summary: "Increments the number at the key by a floating-point amount.",
-        is_mergeable: true,
+        merge: Merge::Always,
         run: Run::Data(incrbyfloat),
         script: "> SET n 10.50\nOK\n> INCRBYFLOAT n 0.1\n10.6\n> INCRBYFLOAT n -10.6\n0\n\
             > INCRBYFLOAT n 5.0e3\n5000\n> INCRBYFLOAT n x\n\
@@ -310,7 +312,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         since: "2.2.0",
         summary: "Overwrites a part of the string at the key, padding it with zero bytes if needed.",
         complexity: "O(N) with the length of the value.",
-        is_mergeable: true,
+        merge: Merge::Always,
         run: Run::Data(setrange),
         script: "> SET k hello_world\nOK\n> SETRANGE k 6 redis\n11\n> GET k\nhello_redis\n\
             > SETRANGE new 2 x\n3\n> GET new\n\\x00\\x00x\n> SETRANGE none 5 \"\"\n0\n\

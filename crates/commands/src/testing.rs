@@ -13,7 +13,7 @@ use slotward_types::{Slot, UnixMillis};
 
 use crate::call::Call;
 use crate::command::{Flags, Run};
-use crate::digest::{Digest, digest_slot};
+use crate::digest::{Digest, DigestScope, digest_slot};
 use crate::effects::{Effects, Event, EventClass, take_expirations};
 use crate::error::CmdError;
 use crate::hash::import::Fieldsets;
@@ -201,7 +201,7 @@ impl Node {
                 let policy = ExpiryPolicy::Hide;
                 let mut db =
                     Db::new(&self.keyspace, &mut locked, DbIndex(index), now, policy, limits);
-                digest.mix(digest_slot(&mut db, slot));
+                digest.mix(digest_slot(&mut db, slot, DigestScope::Exact));
             }
         }
         digest

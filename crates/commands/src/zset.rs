@@ -1,5 +1,6 @@
 //! Sorted set commands. The blocking ones are in [`blocking`].
 
+use crate::active::Merge;
 use crate::arg::Arg;
 use crate::command::{Arity, Command, Deprecated, Flags, Group, Run};
 use crate::keys::{Access, KeySpec};
@@ -96,7 +97,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             ("3.0.2", "`XX`, `NX`, `CH` and `INCR`."),
             ("6.2.0", "`GT` and `LT`."),
         ],
-        is_mergeable: true,
+        merge: Merge::Always,
         run: Run::Data(add::zadd),
         script: "> ZADD z 1 a 2 b\n2\n> ZADD z CH 5 a 2 b\n1\n> ZADD z XX 1 c\n0\n> ZADD z NX 9 a\n0\n\
             > ZADD z GT 4 a 3 b\n0\n> ZADD z LT INCR -1 a\n4\n> ZADD z GT INCR -1 a\n(nil)\n\
@@ -117,7 +118,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         since: "1.2.0",
         summary: "Increments a member's score. A new member starts at 0.",
         complexity: "O(log(N)) with the number of members.",
-        is_mergeable: true,
+        merge: Merge::Always,
         run: Run::Data(add::zincrby),
         script: "> ZINCRBY z 1.5 a\n1.5\n> ZINCRBY z -3 a\n-1.5\n> ZINCRBY z inf a\ninf\n\
             > ZINCRBY z -inf a\n(error) ERR resulting score is not a number (NaN)\n",
@@ -130,7 +131,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         summary: "Removes members from a sorted set, deleting the key if it becomes empty.",
         complexity: "O(log(N)) for each member.",
         history: &[("2.4.0", "Several members.")],
-        is_mergeable: true,
+        merge: Merge::Always,
         run: Run::Data(add::zrem),
         script: "> ZADD z 1 a 2 b\n2\n> ZREM z a c\n1\n> ZREM z b b\n1\n> EXISTS z\n0\n> ZREM z b\n0\n",
         ..zset_command("zrem", Arity::AtLeast(3), WRITE_FAST)
@@ -250,7 +251,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         since: "6.2.0",
         summary: "Stores the result of `ZRANGE`, with scores, at another key.",
         complexity: "O(log(N)+M*log(M)) with N members of which M are stored.",
-        is_mergeable: true,
+        merge: Merge::Always,
         run: Run::Data(range::zrangestore),
         script: "> ZADD {z} 1 a 2 b 3 c\n3\n> ZRANGESTORE {z}2 {z} 1 -1\n2\n\
             > ZRANGE {z}2 0 -1 WITHSCORES\n1) b\n2) 2\n3) c\n4) 3\n\
@@ -323,7 +324,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         since: "2.0.0",
         summary: "Removes the members in a range of ranks.",
         complexity: REMOVE_RANGE_COMPLEXITY,
-        is_mergeable: true,
+        merge: Merge::Always,
         run: Run::Data(range::zremrangebyrank),
         script: "> ZADD z 1 a 2 b 3 c\n3\n> ZREMRANGEBYRANK z 0 -2\n2\n> ZRANGE z 0 -1\n1) c\n\
             > ZREMRANGEBYRANK z 0 5\n1\n> EXISTS z\n0\n",
@@ -335,7 +336,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         since: "1.2.0",
         summary: "Removes the members in a score range.",
         complexity: REMOVE_RANGE_COMPLEXITY,
-        is_mergeable: true,
+        merge: Merge::Always,
         run: Run::Data(range::zremrangebyscore),
         script: "> ZADD z 1 a 2 b 3 c\n3\n> ZREMRANGEBYSCORE z -inf (3\n2\n> ZRANGE z 0 -1\n1) c\n",
         ..zset_command("zremrangebyscore", Arity::Exactly(4), WRITE)
@@ -346,7 +347,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         since: "2.8.9",
         summary: "Removes the members in a lexicographic range, assuming equal scores.",
         complexity: REMOVE_RANGE_COMPLEXITY,
-        is_mergeable: true,
+        merge: Merge::Always,
         run: Run::Data(range::zremrangebylex),
         script: "> ZADD z 0 a 0 b 0 c\n3\n> ZREMRANGEBYLEX z [a (c\n2\n> ZRANGE z 0 -1\n1) c\n",
         ..zset_command("zremrangebylex", Arity::Exactly(4), WRITE)
@@ -357,7 +358,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         since: "5.0.0",
         summary: "Pops the members with the lowest scores from a sorted set.",
         complexity: "O(log(N)*M) with N members of which M are popped.",
-        is_mergeable: true,
+        merge: Merge::Always,
         run: Run::Data(pop::zpopmin),
         script: "> ZADD z 1 a 2 b 3 c\n3\n> ZPOPMIN z\n1) a\n2) 1\n> ZPOPMIN z 5\n1) b\n2) 2\n3) c\n\
             4) 3\n> EXISTS z\n0\n> ZPOPMIN z\n(empty array)\n> ZPOPMIN z -1\n\
@@ -370,7 +371,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         since: "5.0.0",
         summary: "Pops the members with the highest scores from a sorted set.",
         complexity: "O(log(N)*M) with N members of which M are popped.",
-        is_mergeable: true,
+        merge: Merge::Always,
         run: Run::Data(pop::zpopmax),
         script: "> ZADD z 1 a 2 b 3 c\n3\n> ZPOPMAX z\n1) c\n2) 3\n> ZPOPMAX z 0\n(empty array)\n",
         ..zset_command("zpopmax", Arity::AtLeast(2), WRITE_FAST)
@@ -381,7 +382,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         since: "7.0.0",
         summary: "Pops members from the first non-empty sorted set.",
         complexity: "O(K)+O(M*log(N)) with K keys and N members of which M are popped.",
-        is_mergeable: true,
+        merge: Merge::Always,
         run: Run::Data(pop::zmpop),
         script: "> ZADD {z}2 1 a 2 b 3 c\n3\n> ZMPOP 2 {z}1 {z}2 MIN\n1) {z}2\n2) 1) 1) a\n      2) 1\n\
             > ZMPOP 1 {z}2 MAX COUNT 9\n1) {z}2\n2) 1) 1) c\n      2) 3\n   2) 1) b\n      2) 2\n\
@@ -486,7 +487,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         since: "2.0.0",
         summary: "Stores the result of `ZUNION`, with scores, at a key.",
         complexity: "O(N*log(N)) with N members in all inputs.",
-        is_mergeable: true,
+        merge: Merge::Always,
         run: Run::Data(combine::zunionstore),
         script: "> ZADD {z}1 1 a 2 b\n2\n> ZUNIONSTORE {z}2 2 {z}1 {z}1\n2\n\
             > ZRANGE {z}2 0 -1 WITHSCORES\n1) a\n2) 2\n3) b\n4) 4\n> ZUNIONSTORE {z}2 1 absent{z}\n0\n\
@@ -499,7 +500,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         since: "2.0.0",
         summary: "Stores the result of `ZINTER`, with scores, at a key.",
         complexity: "O(N*K)+O(M*log(M)) with N members in the smallest input, K keys and M results.",
-        is_mergeable: true,
+        merge: Merge::Always,
         run: Run::Data(combine::zinterstore),
         script: "> ZADD {z}1 1 a 2 b\n2\n> ZADD {z}2 10 b\n1\n> ZINTERSTORE {z}1 2 {z}1 {z}2\n1\n\
             > ZRANGE {z}1 0 -1 WITHSCORES\n1) b\n2) 12\n",
@@ -511,7 +512,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         since: "6.2.0",
         summary: "Stores the result of `ZDIFF`, with scores, at a key.",
         complexity: "O(N*K)+O(M*log(M)) with N members in the first input, K keys and M results.",
-        is_mergeable: true,
+        merge: Merge::Always,
         run: Run::Data(combine::zdiffstore),
         script: "> ZADD {z}1 1 a 2 b\n2\n> ZADD {z}2 10 b\n1\n> ZDIFFSTORE {z}3 2 {z}1 {z}2\n1\n\
             > ZRANGE {z}3 0 -1\n1) a\n",

@@ -106,7 +106,7 @@ fn parse_integer(kind: Kind, word: &str) -> Result<i64, BadValue> {
 
 /// Parses a byte size such as `100`, `5kb` (5 × 1024) or `5k` (5 × 1000). Units are
 /// case-insensitive.
-pub(crate) fn parse_memory(word: &str) -> Result<i64, BadValue> {
+pub fn parse_memory(word: &str) -> Result<i64, BadValue> {
     let digits = word.find(|c: char| !c.is_ascii_digit() && c != '-').unwrap_or(word.len());
     let (number, unit) = word.split_at(digits);
     let number: i64 = number.parse().map_err(|_| BadValue::NotMemory)?;

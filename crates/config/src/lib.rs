@@ -33,7 +33,7 @@ mod yaml;
 
 pub use client_hosts::ClientHosts;
 pub use command_line::{CommandLine, parse_command_line};
-pub use field::BadValue;
+pub use field::{BadValue, parse_memory};
 pub use file::{quote_word, split_words};
 pub use load::{LoadError, ReadFiles, Sources, is_yaml, load};
 pub use options::{ChunkBytes, Percentiles, Probability, ShutdownOptions, SlotStats, Tolerance};

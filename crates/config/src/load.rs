@@ -298,6 +298,10 @@ impl Loader<'_> {
                 .warn(format!("the option '{name}' is for a module, and none is loaded here"));
             return Ok(());
         }
+        if is_module_setting(name) && !values.is_empty() {
+            self.config.set_module_setting(name, Some(values.join(" ")));
+            return Ok(());
+        }
         let Some(row) = find(name) else { return Err(fail(unknown_option_message(name))) };
         let first = self.seen.insert(row.name);
         // Several arguments may be quoted as one: `--save "60 1"`.
@@ -322,6 +326,16 @@ pub(crate) fn normalize_bool(kind: Kind, value: &str) -> &str {
         _ if is_boolean && value.eq_ignore_ascii_case("false") => "no",
         _ => value,
     }
+}
+
+/// Whether the name has the form of a loadable module's setting, `module.name`.
+pub(crate) fn is_module_setting(name: &str) -> bool {
+    let is_word = |word: &str| {
+        !word.is_empty()
+            && word.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
+    };
+    name.split_once('.').is_some_and(|(module, setting)| is_word(module) && is_word(setting))
+        && find(name).is_none()
 }
 
 /// Whether the option belongs to a module bundled with Redis. Like `loadmodule`, such options do

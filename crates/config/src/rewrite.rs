@@ -27,12 +27,25 @@ pub fn was_rewritten_with_secrets(text: &str, config: &Config) -> bool {
 pub fn rewrite(text: &str, config: &Config) -> String {
     let defaults = Config::new();
     let differs = |row: &Setting| row.value(config.settings()) != row.value(defaults.settings());
-    rewrite_filtered(text, config, |_| true, differs)
+    rewrite_module_settings(&rewrite_filtered(text, config, |_| true, differs), config)
 }
 
 /// Like `rewrite`, but writes every setting.
 pub fn rewrite_all(text: &str, config: &Config) -> String {
-    rewrite_filtered(text, config, |_| true, |_| true)
+    rewrite_module_settings(&rewrite_filtered(text, config, |_| true, |_| true), config)
+}
+
+/// Moves the settings of modules to the end, where they override those of included files.
+fn rewrite_module_settings(text: &str, config: &Config) -> String {
+    let others = text
+        .lines()
+        .filter(|line| !line.split_whitespace().next().is_some_and(crate::load::is_module_setting));
+    let mut out: String = others.flat_map(|line| [line, "\n"]).collect();
+    for (name, value) in config.module_settings() {
+        ensure_signature(&mut out);
+        out.push_str(&format!("{name} {}\n", quote_word(value)));
+    }
+    out
 }
 
 /// Like `rewrite`, but updates only the named settings.

@@ -44,6 +44,8 @@ pub struct Config {
     external: BTreeMap<&'static str, Vec<String>>,
     /// Cluster-wide values that this node ignores, because its external secret is newer.
     superseded: BTreeMap<&'static str, String>,
+    /// Values for the settings of modules, by lowercase `module.name`.
+    module_settings: BTreeMap<String, String>,
     /// Warnings to log at startup.
     warnings: Vec<String>,
     /// Cached contents of each included path or pattern.
@@ -74,6 +76,7 @@ impl Config {
             overridden: BTreeMap::new(),
             external: BTreeMap::new(),
             superseded: BTreeMap::new(),
+            module_settings: BTreeMap::new(),
             warnings: Vec::new(),
             includes: Arc::default(),
         }
@@ -270,6 +273,27 @@ impl Config {
     /// Replaces the `user` directives with the current users, for a rewrite.
     pub fn set_users(&mut self, lines: Vec<Vec<String>>) {
         Arc::make_mut(&mut self.settings).user.0 = lines;
+    }
+
+    /// Adds or replaces the `loadmodule` line for this path. Without `args`, removes it.
+    pub fn set_module(&mut self, path: &str, args: Option<Vec<String>>) {
+        let lines = &mut Arc::make_mut(&mut self.settings).loadmodule.0;
+        lines.retain(|line| line.first().is_some_and(|known| known != path));
+        lines.extend(args.map(|args| [vec![path.to_owned()], args].concat()));
+    }
+
+    /// The configured settings of modules. Only the modules can validate them.
+    pub fn module_settings(&self) -> &BTreeMap<String, String> {
+        &self.module_settings
+    }
+
+    /// Sets or removes one of [`Config::module_settings`].
+    pub fn set_module_setting(&mut self, name: &str, value: Option<String>) {
+        let name = name.to_ascii_lowercase();
+        match value {
+            Some(value) => self.module_settings.insert(name, value),
+            None => self.module_settings.remove(&name),
+        };
     }
 
     /// Replaces the `sentinel` directives with the current ones.

@@ -310,9 +310,9 @@ settings! {
     enable_debug_command: &'static str = "enable-debug-command", "no" => row(YES_NO_LOCAL).at_start();
     /// Allow `MODULE`; `local` allows only local clients.
     enable_module_command: &'static str = "enable-module-command", "no" =>
-        row(YES_NO_LOCAL).at_start().stored();
-    /// A module to load, one per line; Slotward cannot run Redis or Valkey modules.
-    loadmodule: Lines = "loadmodule", "" => row(Kind::Lines).at_start().stored();
+        row(YES_NO_LOCAL).at_start();
+    /// The path and arguments of a [module](../operate/modules.md) to load, one per line.
+    loadmodule: Lines = "loadmodule", "" => row(Kind::Lines).at_start();
 
     // Memory.
     /// Memory limit, in bytes or as a percentage of the container's or machine's memory; 0 is unlimited.
@@ -516,6 +516,8 @@ settings! {
     tracking_table_max_keys: u64 = "tracking-table-max-keys", "1000000" => row(Int(0, MAX));
     /// Milliseconds after which a blocked worker makes the node unhealthy; 0 disables this.
     worker_timeout_ms: u64 = "worker-timeout-ms", "10000" => row(Int(0, MAX));
+    /// Abort startup if a module cannot be loaded, instead of skipping it with a warning.
+    loadmodule_required: bool = "loadmodule-required", "no" => row(Bool).at_start();
     /// Milliseconds after which a pending write or fsync marks the disk as hung; 0 disables this.
     disk_timeout_ms: u64 = "disk-timeout-ms", "8000" => row(Int(0, MAX));
     /// Milliseconds after which clients blocked by a script get `BUSY`; 0 disables this.
@@ -539,8 +541,8 @@ settings! {
     rdbcompression: bool = "rdbcompression", "yes" => row(Bool);
     /// RDB format for hashes with field TTLs.
     rdb_dialect: &'static str = "rdb-dialect", "redis" => row(Choice(&["redis", "valkey"]));
-    /// Unsupported module data: `refuse` to load, or `skip` it and keep the original file.
-    module_data: &'static str = "module-data", "refuse" => row(Choice(&["refuse", "skip"]));
+    /// Data of a missing module: `refuse` to load, `skip` it, or `keep` its values undecoded.
+    module_data: &'static str = "module-data", "refuse" => row(Choice(&["refuse", "skip", "keep"]));
     /// Whether to load snapshots with an unknown RDB version.
     rdb_version_check: &'static str = "rdb-version-check", "strict" =>
         row(Choice(&["strict", "relaxed"])).stored();
@@ -793,6 +795,8 @@ settings! {
     region_bytes_per_second: u64 = "region-bytes-per-second", "0" => row(Memory(0, MAX));
     /// Compression of links between regions.
     region_compression: &'static str = "region-compression", "lz4" => row(Choice(&["lz4", "none"]));
+    /// Whether messages that are published on this node also reach the other active regions.
+    region_pubsub: bool = "region-pubsub", "yes" => row(Bool);
     /// Number of connections over which a follower's master copies slots.
     region_connections: u64 = "region-connections", "4" => row(Int(1, 16));
     /// Milliseconds between heartbeats to the sentinels.

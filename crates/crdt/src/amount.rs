@@ -3,11 +3,13 @@
 use serde::{Deserialize, Serialize};
 use slotward_types::number::{Decimal, parse_integer};
 
-use crate::store::{Kind, decode_score, encode_score};
+use crate::name::{Kind, decode_score, encode_score};
 
 /// The largest number, 10²⁰, that an increment may start from or produce. The concurrent ones of all
 /// regions then add up without an overflow.
 const FIXED_MAX: u128 = 10u128.pow(37);
+
+const JSON_INTEGER_MAX: u64 = 1 << 59;
 
 /// A sum of increments.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
@@ -38,7 +40,12 @@ impl Amount {
                     Decimal::Float(_) => None,
                 }
             }
-            Kind::Set | Kind::Expiry | Kind::Unsupported => None,
+            Kind::Json => {
+                // Fractions would not keep their spelling, and neither would a sum beyond 64 bits.
+                parse_integer(value).filter(|number| number.unsigned_abs() <= JSON_INTEGER_MAX)?;
+                Amount::parse(Kind::String, value)
+            }
+            _ => None,
         }
     }
 
@@ -53,7 +60,7 @@ impl Amount {
     /// Whether an element of this type can have such an amount.
     pub(crate) fn suits(self, kind: Kind) -> bool {
         match self {
-            Amount::Fixed(_) => matches!(kind, Kind::String | Kind::Hash),
+            Amount::Fixed(_) => matches!(kind, Kind::String | Kind::Hash | Kind::Json),
             Amount::Float(rounded, error) => {
                 kind == Kind::SortedSet && rounded.is_finite() && error.is_finite()
             }

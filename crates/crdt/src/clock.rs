@@ -7,8 +7,8 @@ use slotward_types::UnixMillis;
 
 use crate::plant::{Plant, planted};
 
-/// The length of a vector, which is part of the formats.
-const REGIONS_MAX: usize = 5;
+/// The maximum number of regions in a group. It is the length of a vector, and part of the formats.
+pub const REGIONS_MAX: usize = 5;
 /// The low bits of a timestamp order the writes of one millisecond.
 const LOGICAL_BITS: u32 = 14;
 /// How far a region's received timestamp may lead the slowest region's.
@@ -186,9 +186,9 @@ impl Progress {
 /// A region within a group of active regions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Identity {
-    /// The group's random ID. Metadata from another group is worthless.
-    pub group: u64,
-    /// The region's ID in that group.
+    /// A random number that changes when the region joins. Metadata with another is worthless.
+    pub token: u64,
+    /// The region's ID in its group.
     pub region: RegionId,
 }
 

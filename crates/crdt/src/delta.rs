@@ -8,10 +8,12 @@ use slotward_types::{Slot, slot_of};
 
 use crate::clock::{Progress, RegionId, Timestamp, Vector, Version};
 use crate::element::Element;
+use crate::list::View;
 use crate::metadata::SlotState;
+use crate::name::{KeyName, Kind, Name};
 use crate::plant::{Plant, planted};
-use crate::record::{Fill, Record};
-use crate::store::{KeyName, Kind, Name, Store};
+use crate::record::{Fill, Head, Record};
+use crate::stream::Cursor;
 use crate::{Error, encode};
 
 /// The size at which a chunk is complete.
@@ -46,18 +48,24 @@ enum Item<K> {
     Fill(Fill),
     /// A member without a record, and its value.
     Plain(Name, ByteBuf),
+    /// The deliveries of a consumer group that is among the elements.
+    Cursor(ByteBuf, Cursor),
 }
 
 /// Some or all of a key's elements, with their values.
 #[derive(Default)]
 pub(crate) struct KeyState {
     pub(crate) cleared: Vector,
-    /// In a delta: the number of elements that the source has, without the expiry time.
+    /// In a delta: the number of data elements that the source has, or any number above those here.
     pub(crate) len: usize,
     pub(crate) elements: BTreeMap<Name, Element>,
     /// In a delta with the whole key: the members without a record.
     pub(crate) plain: Vec<(Name, Vec<u8>)>,
     pub(crate) fill: Option<Fill>,
+    /// In a delta: the order of JSON values in the source's document.
+    pub(crate) order: BTreeMap<Name, usize>,
+    /// In a delta: by group.
+    pub(crate) cursors: Vec<(Vec<u8>, Cursor)>,
 }
 
 impl KeyState {
@@ -85,6 +93,17 @@ impl KeyState {
         }
     }
 
+    fn note_order(&mut self, name: &Name) {
+        if name.kind == Kind::Json {
+            self.order.insert(name.clone(), self.order.len());
+        }
+    }
+
+    pub(crate) fn member_expiry(&self, member: &Name) -> Option<Vec<u8>> {
+        let name = member.partner()?;
+        self.elements.get(&name)?.stored_value(name.kind)
+    }
+
     pub(crate) fn expiry(&self) -> Option<Vec<u8>> {
         self.elements.get(&Name::EXPIRY)?.value(Kind::Expiry)
     }
@@ -108,11 +127,14 @@ impl Delta {
         encode(item, self.chunks.last_mut().expect("a chunk was added"));
     }
 
-    fn push_key(&mut self, store: &dyn Store, key: &KeyName, cleared: Vector) {
-        self.push(&Item::Key(key, cleared, store.shape(key).map_or(0, |(_, len)| len)));
+    fn push_cursors(&mut self, store: &View<'_>, key: &KeyName, is_sent: impl Fn(&[u8]) -> bool) {
+        for (group, last) in store.groups(key).into_iter().filter(|(group, _)| is_sent(group)) {
+            let pending = store.pending(key, &group).into_iter().collect();
+            self.push(&Item::Cursor(group.into(), Cursor { last, pending }));
+        }
     }
 
-    fn push_element(&mut self, store: &dyn Store, key: &KeyName, name: Name, mut element: Element) {
+    fn push_element(&mut self, store: &View<'_>, key: &KeyName, name: Name, mut element: Element) {
         element.fill(name.kind, store.value(key, &name));
         element.removed_at = Timestamp(0);
         self.push(&Item::Element(name, element));
@@ -137,12 +159,17 @@ impl Delta {
                         }
                     }
                     (Item::Element(name, element), Some((_, state))) if element.is_valid(&name) => {
+                        state.note_order(&name);
                         state.elements.insert(name, element);
+                    }
+                    (Item::Cursor(group, cursor), Some((_, state))) => {
+                        state.cursors.push((group.into_vec(), cursor))
                     }
                     (Item::Fill(fill), Some((_, state))) => state.fill = Some(fill),
                     (Item::Plain(name, value), Some((_, state)))
                         if name.kind > Kind::String && name.accepts(&value) =>
                     {
+                        state.note_order(&name);
                         state.plain.push((name, value.into_vec()));
                     }
                     _ => {
@@ -165,7 +192,7 @@ impl SlotState {
     }
 
     /// The changes that `since` does not cover, whichever region made them (rule 2).
-    pub(crate) fn delta(&self, slot: Slot, store: &dyn Store, mut since: Vector) -> Delta {
+    pub(crate) fn delta(&self, slot: Slot, store: &View<'_>, mut since: Vector) -> Delta {
         let mut delta = self.empty_delta(slot, Extent::Since(since));
         if planted(Plant::SendsOwnWritesOnly) {
             for other in RegionId::all().filter(|region| *region != self.clock.identity.region) {
@@ -181,51 +208,71 @@ impl SlotState {
                 self.push_whole_key(&mut delta, store, &key);
                 continue;
             }
-            delta.push_key(store, &key, Vector::default());
-            // Rule 10 needs the expiry time, whether or not it has changed.
-            delta.push_element(store, &key, Name::EXPIRY, head.expiry);
-            if !since.includes(&head.string.changed) {
-                delta.push_element(store, &key, Name::STRING, head.string);
-            }
-            for (name, element) in records.iter().filter_map(|record| record.member()) {
-                delta.push_element(store, &key, name, element);
-            }
+            self.push_changes(&mut delta, store, &key, head, records, &since);
         }
         delta
     }
 
-    fn push_whole_key(&self, delta: &mut Delta, store: &dyn Store, key: &KeyName) {
+    fn push_changes(
+        &self,
+        delta: &mut Delta,
+        store: &View<'_>,
+        key: &KeyName,
+        head: Head,
+        records: &[&Record],
+        since: &Vector,
+    ) {
+        let mut members = BTreeMap::from_iter(records.iter().filter_map(|record| record.member()));
+        self.add_partners(store, key, &head, &mut members);
+        delta.push(&Item::Key(key, Vector::default(), store.count(key, members.len() + 1)));
+        // Rule 10 needs the expiry time, whether or not it has changed.
+        delta.push_element(store, key, Name::EXPIRY, head.expiry);
+        if !since.includes(&head.string.changed) {
+            delta.push_element(store, key, Name::STRING, head.string);
+        }
+        if members.keys().any(|name| name.as_group().is_some()) {
+            delta.push_cursors(store, key, |group| members.contains_key(&Name::group(group)));
+        }
+        let mut members = Vec::from_iter(members);
+        if members.iter().any(|(name, _)| name.kind == Kind::Json) {
+            members.sort_by_cached_key(|(name, _)| store.offset(key, name));
+        }
+        for (name, element) in members {
+            delta.push_element(store, key, name, element);
+        }
+    }
+
+    fn push_whole_key(&self, delta: &mut Delta, store: &View<'_>, key: &KeyName) {
         let (head, members) = self.table().key(key);
-        let members = BTreeMap::from_iter(members);
-        delta.push_key(store, key, head.cleared);
+        let mut members = BTreeMap::from_iter(members);
+        delta.push(&Item::Key(key, head.cleared, store.count(key, usize::MAX)));
         delta.push_element(store, key, Name::EXPIRY, head.expiry);
         delta.push_element(store, key, Name::STRING, head.string);
         if let Some(fill) = head.fill {
             delta.push(&Item::Fill(fill));
         }
-        store.for_each_name(key, &mut |name| {
-            if name.kind != Kind::String && !members.contains_key(&name) {
-                let value = store.value(key, &name).unwrap_or_default();
-                delta.push(&Item::Plain(name, value.into()));
-            }
+        store.for_each_member(key, &mut |name, value| match members.remove(&name) {
+            Some(element) => delta.push_element(store, key, name, element),
+            None => delta.push(&Item::Plain(name, value.into())),
         });
+        delta.push_cursors(store, key, |_| true);
         for (name, element) in members {
             delta.push_element(store, key, name, element);
         }
     }
 
     /// The keys that have a value or a record.
-    pub(crate) fn keys(&self, slot: Slot, store: &dyn Store) -> BTreeSet<KeyName> {
+    pub(crate) fn keys(&self, slot: Slot, store: &View<'_>) -> BTreeSet<KeyName> {
         let mut keys = BTreeSet::from_iter(store.keys(slot));
         keys.extend(self.table().records().map(Record::key));
         keys
     }
 
     /// The whole slot.
-    pub(crate) fn copy(&self, slot: Slot, store: &dyn Store) -> Result<Delta, Error> {
+    pub(crate) fn copy(&self, slot: Slot, store: &View<'_>) -> Result<Delta, Error> {
         let mut copy = self.empty_delta(slot, Extent::Copy(Box::new(self.clock.progress)));
         for key in self.keys(slot, store) {
-            if matches!(store.shape(&key), Some((Kind::Unsupported, _))) {
+            if store.kind(&key) == Some(Kind::Unsupported) {
                 return Err(Error::Unsupported(key));
             }
             self.push_whole_key(&mut copy, store, &key);

@@ -1,88 +1,14 @@
 //! A merged key on its way into the keyspace.
 
-use crate::clock::Version;
+use std::collections::BTreeSet;
+
 use crate::delta::KeyState;
-use crate::element::Precedence;
+use crate::element::{Element, Precedence};
+use crate::name::{KeyName, Kind, Name, decode_expiry};
+use crate::output::Output;
 use crate::plant::{Plant, planted};
 use crate::record::{Head, Record};
-use crate::store::{Edit, KeyName, Kind, Name, Store, decode_expiry};
-
-/// The results of merging a slot's keys.
-pub(crate) struct Output<'a> {
-    pub(crate) store: &'a dyn Store,
-    pub(crate) emit: &'a mut dyn FnMut(Edit),
-    pub(crate) records: Vec<Record>,
-    /// Whether the slot keeps its old records, so that those of removed elements must be replaced.
-    pub(crate) keeps_records: bool,
-    /// The version of the writes that the merge itself makes, and whether it has made any.
-    pub(crate) version: Version,
-    pub(crate) has_written: bool,
-    pub(crate) conflicts: u64,
-    pub(crate) outlived: Vec<KeyName>,
-}
-
-impl<'a> Output<'a> {
-    pub(crate) fn new(
-        store: &'a dyn Store,
-        emit: &'a mut dyn FnMut(Edit),
-        version: Version,
-    ) -> Self {
-        Output {
-            store,
-            emit,
-            records: Vec::new(),
-            keeps_records: true,
-            version,
-            has_written: false,
-            conflicts: 0,
-            outlived: Vec::new(),
-        }
-    }
-
-    /// Replaces a key with the whole state of a region that has seen all local changes to it. Nothing
-    /// can conflict then, and plain members need no elements.
-    pub(crate) fn adopt(&mut self, key: KeyName, state: KeyState) {
-        let store = self.store;
-        let expires_at = state.expiry().and_then(|at| decode_expiry(&at));
-        let mut head = Head { cleared: state.cleared, fill: state.fill, ..Head::default() };
-        let mut set = state.plain;
-        for (name, element) in state.elements {
-            if name.kind != Kind::Expiry {
-                set.extend(element.value(name.kind).map(|value| (name.clone(), value)));
-            }
-            match name.kind {
-                Kind::Expiry => head.expiry = element,
-                Kind::String => head.string = element,
-                _ => self.records.push(Record::of_member(&key, &name, element)),
-            }
-        }
-        if self.keeps_records || !head.changed().is_empty() {
-            self.records.push(Record::of_head(&key, head));
-        }
-
-        let stored_len = store.shape(&key).map_or(0, |(_, len)| len);
-        let is_unchanged = stored_len == set.len()
-            && set.iter().all(|(name, value)| store.value(&key, name).as_ref() == Some(value))
-            && expires_at == store.value(&key, &Name::EXPIRY).and_then(|at| decode_expiry(&at));
-        if !is_unchanged {
-            let deletes = stored_len > 0;
-            let changes_expiry = expires_at.is_some();
-            (self.emit)(Edit {
-                key,
-                deletes,
-                set,
-                removed: Vec::new(),
-                expires_at,
-                changes_expiry,
-            });
-        }
-    }
-
-    pub(crate) fn new_write(&mut self) -> Version {
-        self.has_written = true;
-        self.version
-    }
-}
+use crate::store::Edit;
 
 pub(crate) struct Draft {
     pub(crate) key: KeyName,
@@ -92,12 +18,15 @@ pub(crate) struct Draft {
     pub(crate) untouched: Option<Kind>,
     /// Whether `state` has the string's record only to keep it, without its value.
     pub(crate) skips_string: bool,
+    /// JSON objects that are written anew, so that their members get the other region's order. `state`
+    /// has all that they contain.
+    pub(crate) rewritten: BTreeSet<Name>,
 }
 
 impl Draft {
     fn kind(&self) -> Option<Kind> {
         let existing = self.state.elements.iter().filter(|(_, element)| element.exists());
-        let kinds = existing.map(|(name, _)| name.kind).filter(|kind| *kind != Kind::Expiry);
+        let kinds = existing.map(|(name, _)| name.kind).filter(|kind| kind.is_data());
         kinds.chain(self.untouched).max()
     }
 
@@ -106,7 +35,7 @@ impl Draft {
         let winner = self.kind();
         let mut has_conflict = false;
         for (name, element) in &mut self.state.elements {
-            if name.kind != Kind::Expiry && Some(name.kind) != winner && element.exists() {
+            if name.kind.is_data() && Some(name.kind) != winner && element.exists() {
                 element.remove(out.new_write());
                 has_conflict = true;
             }
@@ -114,11 +43,69 @@ impl Draft {
         out.conflicts += u64::from(has_conflict);
     }
 
+    /// Rule 21: a value that has survived gets back the objects or the stream that it is in, by a new
+    /// write. `load` returns the elements that the draft does not list.
+    pub(crate) fn resolve_parents(
+        &mut self,
+        out: &mut Output<'_>,
+        load: impl Fn(&Name) -> Element,
+    ) {
+        let elements = &mut self.state.elements;
+        let existing = elements.iter().filter(|(_, element)| element.exists());
+        let mut needed: BTreeSet<Name> = existing.filter_map(|(name, _)| name.parent()).collect();
+        needed.extend((self.untouched == Some(Kind::Stream)).then_some(Name::STREAM));
+        while let Some(name) = needed.pop_last().filter(|_| !planted(Plant::KeepsOrphans)) {
+            let container = name.kind.container_value();
+            let mut parent = elements.get(&name).cloned().unwrap_or_else(|| load(&name));
+            if parent.value(name.kind).as_deref() != Some(container) {
+                parent.assign(out.new_write(), Precedence::Latest, container.to_vec());
+                needed.extend(name.parent());
+                elements.insert(name, parent);
+            }
+        }
+    }
+
+    /// Rule 24: a member's TTL follows its value. Given a merged member, `origins` returns the expiry
+    /// time that it had on each side that its value comes from.
+    pub(crate) fn resolve_member_expiries(
+        &mut self,
+        out: &mut Output<'_>,
+        origins: impl Fn(&Name, &Element) -> Vec<Option<Vec<u8>>>,
+    ) {
+        let elements = &mut self.state.elements;
+        let expiries = elements.keys().filter(|name| name.kind.is_expiry());
+        let pairs: Vec<_> =
+            expiries.filter_map(|name| Some((name.partner()?, name.clone()))).collect();
+        for (member_name, name) in pairs {
+            let member = elements.get(&member_name).filter(|member| member.exists());
+            if member.is_some() && planted(Plant::SeparatesMemberTtl) {
+                continue;
+            }
+            let times = member.map_or_else(Vec::new, |member| origins(&member_name, member));
+            // An increment keeps whatever TTL there is.
+            let is_persistent = |member: &Element| {
+                !member.has_increments() && !times.is_empty() && times.iter().all(Option::is_none)
+            };
+            let has_none = member.is_none_or(is_persistent);
+            let has_member = member.is_some();
+            let kind = name.kind;
+            let expiry = elements.entry(name).or_default();
+            if has_none && expiry.exists() && (!has_member || expiry.stored_value(kind).is_some()) {
+                expiry.remove(out.new_write());
+            } else if !expiry.exists()
+                && times.iter().all(Option::is_some)
+                && let Some(at) = times.into_iter().flatten().max()
+            {
+                expiry.assign(out.new_write(), Precedence::Latest, at);
+            }
+        }
+    }
+
     /// Whether any of this side's data has survived.
     pub(crate) fn has_data_of(&self, side: &KeyState) -> bool {
         side.elements.iter().any(|(name, element)| {
             let merged = self.state.elements.get(name);
-            name.kind != Kind::Expiry && merged.is_some_and(|merged| merged.shares_term(element))
+            name.kind.is_data() && merged.is_some_and(|merged| merged.shares_term(element))
         })
     }
 
@@ -146,15 +133,19 @@ impl Draft {
     /// Emits the difference from the stored key, and the new records.
     pub(crate) fn commit(self, out: &mut Output<'_>) {
         let kind = self.kind();
-        let Draft { key, state, untouched, skips_string } = self;
+        let Draft { key, state, untouched, skips_string, rewritten } = self;
         let store = out.store;
-        let is_data =
+        let has_value =
             |name: &Name| name.kind != Kind::Expiry && !(skips_string && name.kind == Kind::String);
 
         // Stored elements that the draft neither lists nor keeps can only go with their key.
-        let deletes = store.shape(&key).is_some_and(|(stored_kind, len)| {
-            let is_stored = |name: &&Name| is_data(name) && store.value(&key, name).is_some();
-            let has_unlisted = || state.elements.keys().filter(is_stored).count() < len;
+        let deletes = store.kind(&key).is_some_and(|stored_kind| {
+            let has_unlisted = || {
+                let is_stored =
+                    |name: &&Name| name.kind == stored_kind && store.value(&key, name).is_some();
+                let listed = state.elements.keys().filter(is_stored).count();
+                listed < store.count(&key, listed + 1)
+            };
             Some(stored_kind) != kind
                 || (untouched.is_none() && stored_kind != Kind::String && has_unlisted())
         });
@@ -162,21 +153,35 @@ impl Draft {
 
         let expires_at = state.expiry().and_then(|at| decode_expiry(&at));
         let changes_expiry = expires_at != stored(&Name::EXPIRY).and_then(|at| decode_expiry(&at));
-        let mut set = Vec::new();
+        let mut set = Vec::<(Name, Vec<u8>)>::new();
         let mut removed = Vec::new();
         let mut head = Head { cleared: state.cleared, fill: state.fill, ..Head::default() };
         for (name, mut element) in state.elements {
             if let Some(fill) = state.fill.filter(|_| name.kind > Kind::String) {
                 element.changed.insert(fill.version);
             }
-            let value = is_data(&name).then(|| element.value(name.kind));
+            let value = has_value(&name).then(|| element.stored_value(name.kind));
+            let is_repeated = || match name.kind {
+                Kind::Json => {
+                    rewritten.contains(&name) || name.ancestors().any(|it| rewritten.contains(&it))
+                }
+                // Setting a field clears its TTL. Members sort before their expiry times.
+                kind => {
+                    kind.is_expiry()
+                        && name.partner().is_some_and(|member| {
+                            set.binary_search_by(|(it, _)| it.cmp(&member)).is_ok()
+                        })
+                }
+            };
             match name.kind {
                 Kind::Expiry => head.expiry = element,
                 Kind::String => head.string = element,
                 _ if element.changed.is_empty() && !out.keeps_records => {}
                 _ => out.records.push(Record::of_member(&key, &name, element)),
             }
-            match value.filter(|value| *value != stored(&name)) {
+            match value
+                .filter(|value| *value != stored(&name) || (value.is_some() && is_repeated()))
+            {
                 Some(Some(value)) => set.push((name, value)),
                 Some(None) => removed.push(name),
                 None => {}
@@ -185,8 +190,14 @@ impl Draft {
         if out.keeps_records || !head.changed().is_empty() {
             out.records.push(Record::of_head(&key, head));
         }
-        if deletes || changes_expiry || !set.is_empty() || !removed.is_empty() {
-            (out.emit)(Edit { key, deletes, set, removed, expires_at, changes_expiry });
-        }
+        out.end_key(Edit {
+            key,
+            deletes,
+            set,
+            removed,
+            expires_at,
+            changes_expiry,
+            ..Edit::default()
+        });
     }
 }

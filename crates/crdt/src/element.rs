@@ -10,8 +10,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::amount::Amount;
 use crate::clock::{Timestamp, Vector, Version};
+use crate::name::{Kind, NEVER, Name, decode_score};
 use crate::plant::{Plant, planted};
-use crate::store::{Kind, NEVER, Name, decode_score};
 
 /// Which of two concurrent assignments wins. If their rules differ, the one listed last does.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -22,12 +22,14 @@ pub enum Precedence {
     Highest,
     /// The later write.
     Latest,
+    /// For HyperLogLogs: neither, because they are replaced by their union.
+    Union,
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Assignment {
     pub(crate) version: Version,
-    precedence: Precedence,
+    pub(crate) precedence: Precedence,
     #[serde(with = "serde_bytes")]
     pub(crate) value: Vec<u8>,
 }
@@ -37,10 +39,10 @@ impl Assignment {
     pub(crate) fn beats(&self, other: &Assignment, kind: Kind) -> bool {
         let score = |assignment: &Assignment| decode_score(&assignment.value).unwrap_or_default();
         let by_value = match self.precedence {
-            _ if kind == Kind::Expiry => self.value.cmp(&other.value),
+            _ if kind.is_expiry() => self.value.cmp(&other.value),
             Precedence::Lowest => score(other).total_cmp(&score(self)),
             Precedence::Highest => score(self).total_cmp(&score(other)),
-            Precedence::Latest => Ordering::Equal,
+            Precedence::Latest | Precedence::Union => Ordering::Equal,
         };
         let by_version = self.version.cmp(&other.version);
         self.precedence.cmp(&other.precedence).then(by_value).then(by_version).is_gt()
@@ -142,7 +144,7 @@ pub(crate) struct Sides {
 }
 
 impl Element {
-    fn has_increments(&self) -> bool {
+    pub(crate) fn has_increments(&self) -> bool {
         self.runs.iter().any(Run::is_live)
     }
 
@@ -169,7 +171,7 @@ impl Element {
         }
         match (&mut self.assignment, stored) {
             (Some(assignment), Some(value)) => assignment.value = value,
-            (Some(assignment), None) if kind == Kind::Expiry => assignment.value = NEVER.to_vec(),
+            (Some(assignment), None) if kind.is_expiry() => assignment.value = NEVER.to_vec(),
             (Some(_), None) => self.assignment = None,
             (None, stored) => self.base = stored,
         }
@@ -197,6 +199,16 @@ impl Element {
         self.sum(kind, |_| true)
     }
 
+    /// The value in the keyspace, which has none for a TTL that was removed explicitly.
+    pub(crate) fn stored_value(&self, kind: Kind) -> Option<Vec<u8>> {
+        self.value(kind).filter(|value| !kind.is_expiry() || *value != NEVER)
+    }
+
+    /// Whether a region with this vector has not seen the assignment.
+    pub(crate) fn is_new_to(&self, vector: &Vector) -> bool {
+        self.assignment.as_ref().is_some_and(|assignment| !vector.covers(assignment.version))
+    }
+
     /// Whether every term was written after `time`, and is new to a region with this vector.
     pub(crate) fn is_newer_than(&self, time: Timestamp, vector: &Vector) -> bool {
         let is_newer = |version: Version| version.time > time && !vector.covers(version);
@@ -204,6 +216,11 @@ impl Element {
         self.base.is_none()
             && self.assignment.iter().all(|assignment| is_newer(assignment.version))
             && self.runs.iter().filter(|run| run.is_live()).map(start).all(is_newer)
+    }
+
+    /// Whether one write has made the whole value.
+    pub(crate) fn is_all_from(&self, write: Version) -> bool {
+        self.base.is_none() && self.terms().all(|(version, _)| version == write)
     }
 
     /// Whether both states have a term in common.
@@ -279,7 +296,7 @@ impl Element {
     pub(crate) fn collect(&mut self, kind: Kind, stable: Timestamp) {
         if self.terms().any(|(version, _)| version.time <= stable) {
             self.base = self.sum(kind, |version| version.time <= stable);
-            self.base.take_if(|base| kind == Kind::Expiry && *base == NEVER);
+            self.base.take_if(|base| kind.is_expiry() && *base == NEVER);
         }
         self.assignment.take_if(|assignment| assignment.version.time <= stable);
         self.runs.retain(|run| run.last > stable);

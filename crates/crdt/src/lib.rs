@@ -8,8 +8,9 @@
 //!
 //! Read the modules in this order:
 //!
-//! - `clock` and `element`: how writes are identified, and how one value merges.
+//! - `name`, `clock` and `element`: how writes are identified, and how one value merges.
 //! - `write`, `delta` and `merge`: the way of a write into another region.
+//! - `list` and `stream`: what those types need besides elements.
 //! - `note` and `metadata`: its way to replicas and files.
 //! - `link`, `recovery` and `rebase`: subscriptions, and what follows a loss of data.
 
@@ -19,31 +20,41 @@ mod delta;
 mod draft;
 mod element;
 mod link;
+mod list;
 mod merge;
 mod metadata;
+mod name;
 mod note;
+mod output;
 mod plant;
+mod positions;
 mod rebase;
 mod record;
 mod recovery;
 mod store;
+mod stream;
 mod table;
 mod write;
 
-pub use clock::{Clock, Identity, Progress, RegionId, RegionSet, Timestamp, Vector, Version};
+pub use clock::{
+    Clock, Identity, Progress, REGIONS_MAX, RegionId, RegionSet, Timestamp, Vector, Version,
+};
 pub use delta::Delta;
 pub use element::Precedence;
 pub use link::{Batch, CLOCK_SKEW_MS_MAX, LinkId, Receiver, Sender, Subscription, Visit, may_send};
 pub use merge::Merged;
 pub use metadata::{Metadata, SlotState, Snapshot};
+pub use name::{
+    EntryId, JSON_OBJECT, KeyName, Kind, Name, PATH_SEPARATOR, decode_expiry, decode_score,
+    encode_expiry, encode_score,
+};
 pub use note::{NOTE_PREFIX, Note};
 #[cfg(feature = "plants")]
 pub use plant::{Plant, plant};
+pub use positions::{Span, Splice};
 pub use recovery::{Recovery, Report};
-pub use store::{
-    Edit, EmptyStore, KeyName, Kind, Name, Store, decode_score, encode_expiry, encode_score,
-};
-pub use write::Change;
+pub use store::{Edit, EmptyStore, GroupEdit, ListEdit, Store};
+pub use write::{Change, ListChange};
 
 /// Why a note, a delta or a slot cannot be processed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -53,7 +64,7 @@ pub enum Error {
     Damaged(String),
     /// The key holds a value that regions cannot merge.
     #[error(
-        "the key \"{}\" in database {} has a type or a member TTL that active-active replication does not support: delete it",
+        "the key \"{}\" in database {} has a type that active-active replication does not support: delete it",
         .0.name[..100.min(.0.name.len())].escape_ascii(),
         .0.db
     )]

@@ -9,6 +9,7 @@ use slotward_types::{ReplOffset, Slot, UnixMillis};
 use crate::Error;
 use crate::clock::{Progress, RegionId, RegionSet, Timestamp, Vector};
 use crate::delta::{Delta, Extent};
+use crate::list::View;
 use crate::merge::Merged;
 use crate::metadata::{Metadata, SlotState};
 use crate::note::{Note, ProgressGroups};
@@ -59,9 +60,11 @@ pub struct Batch {
 }
 
 impl Batch {
-    /// Whether [`Receiver::finish`] needs the owned slots.
-    pub fn has_heartbeats(&self) -> bool {
-        !self.heartbeats.is_empty()
+    /// The slots that have a heartbeat.
+    pub fn heartbeat_slots(&self) -> SlotRanges {
+        let mut all = SlotRanges::new();
+        self.heartbeats.iter().for_each(|(_, slots)| all.extend(slots));
+        all
     }
 
     /// Checks rule 15.
@@ -211,6 +214,7 @@ impl Sender {
         served.since[self.peer] = clock.vector[self.peer];
         if served.wanted == Wanted::Copy || !served.since.includes(&clock.vector) {
             let Some(store) = store else { return Ok(Visit::NeedsStore) };
+            let store = &View::new(store, state);
             let delta = if served.wanted == Wanted::Copy {
                 state.copy(slot, store)?
             } else {
@@ -225,6 +229,11 @@ impl Sender {
             self.heartbeats.insert(slot, &clock.progress);
         }
         Ok(Visit::Done)
+    }
+
+    /// Whether the receiver has subscribed to the slot.
+    pub fn serves(&self, slot: Slot) -> bool {
+        self.slots[slot.index()].is_some()
     }
 
     /// Whether the slot's next delta is a copy.
@@ -290,7 +299,9 @@ impl Receiver {
             };
             let wanted = if clock.is_confirmed() {
                 Wanted::Deltas
-            } else if recovery.loss(slot, &clock, regions).is_some() {
+            } else if recovery.loss(slot, &clock, regions).is_some()
+                && recovery.is_source(slot, &clock, self.peer)
+            {
                 Wanted::Copy
             } else {
                 Wanted::Nothing
@@ -383,13 +394,14 @@ impl Metadata {
         now: Timestamp,
         emit: &mut dyn FnMut(Edit),
     ) -> Result<Option<Merged>, Error> {
-        let merge = |state: &SlotState| match &delta.extent {
-            Extent::Since(since) => state.merge(delta, since, store, now, emit),
-            Extent::Copy(progress) => match loss {
-                Some(loss) => state.rebase(delta, progress, &loss, store, now, emit),
-                None => Ok(None),
-            },
-        };
-        self.read(delta.slot, SlotState::clone).as_ref().map_or(Ok(None), merge)
+        let Some(state) = self.read(delta.slot, SlotState::clone) else { return Ok(None) };
+        let store = &View::new(store, &state);
+        match (&delta.extent, loss) {
+            (Extent::Since(since), _) => state.merge(delta, since, store, now, emit),
+            (Extent::Copy(progress), Some(loss)) => {
+                state.rebase(delta, progress, &loss, store, now, emit)
+            }
+            (Extent::Copy(_), None) => Ok(None),
+        }
     }
 }

@@ -4,18 +4,21 @@
 //! metadata, which the caller applies and logs as one transaction (rule 3).
 
 use std::borrow::Borrow;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::Error;
 use crate::clock::{Timestamp, Vector};
 use crate::delta::{Delta, KeyState};
-use crate::draft::{Draft, Output};
-use crate::element::{Element, Sides};
+use crate::draft::Draft;
+use crate::element::{Assignment, Element, Precedence, Sides};
+use crate::list::View;
 use crate::metadata::SlotState;
+use crate::name::{KeyName, Kind, Name, decode_expiry};
 use crate::note::Note;
+use crate::output::Output;
 use crate::plant::{Plant, planted};
 use crate::record::{Fill, Head, Record};
-use crate::store::{Edit, KeyName, Kind, Name, Store, decode_expiry};
+use crate::store::Edit;
 
 /// The outcome of a merge, besides its edits.
 #[derive(Debug, Default)]
@@ -24,8 +27,8 @@ pub struct Merged {
     pub notes: Vec<Note>,
     /// The number of values that lost against a different, concurrent one.
     pub conflicts: u64,
-    /// The keys that rule 19 has applied to.
-    pub outlived: Vec<KeyName>,
+    /// The expiry times of the keys and members that rule 19 has applied to.
+    pub outlived: Vec<(KeyName, Name)>,
 }
 
 /// An expiry time, if the vector has later writes.
@@ -48,13 +51,90 @@ pub(crate) fn is_created_after(
             == len
 }
 
+/// Rule 19 for members: removes those of one side that had expired before the other side created
+/// them. `vector` is that of the first side.
+pub(crate) fn remove_outlived_members(
+    key: &KeyName,
+    old: &mut KeyState,
+    vector: &Vector,
+    new: &BTreeMap<Name, Element>,
+    out: &mut Output<'_>,
+) {
+    let outlived = |(name, expiry): (&Name, &Element)| {
+        let member = name.partner()?;
+        let at = decode_expiry(&expiry.value(name.kind)?)?;
+        let created = new.get(&member).filter(|it| at < it.changed.latest().millis())?;
+        is_created_after(Timestamp::at(at), [created].into_iter(), 1, vector)
+            .then(|| [member, name.clone()])
+    };
+    let expiries = old.elements.iter().filter(|(name, _)| name.kind.is_expiry());
+    for [member, expiry] in Vec::from_iter(expiries.filter_map(outlived)) {
+        out.outlived.push((key.clone(), expiry.clone()));
+        for name in [member, expiry] {
+            old.elements.entry(name).or_default().remove(out.new_write());
+        }
+    }
+}
+
+/// The outermost JSON values with changes that a vector does not cover.
+fn changed_json_values(state: &KeyState, vector: &Vector) -> BTreeSet<Name> {
+    let mut outermost = BTreeSet::new();
+    for (name, element) in state.elements.iter().filter(|(name, _)| name.kind == Kind::Json) {
+        if !vector.includes(&element.changed)
+            && !name.ancestors().any(|outer| outermost.contains(&outer))
+        {
+            outermost.insert(name.clone());
+        }
+    }
+    outermost
+}
+
+/// Merges each element of `own`, which lists all those of `other` too.
+fn merge_elements(
+    own: &KeyState,
+    other: &KeyState,
+    sides: &Sides,
+    out: &mut Output<'_>,
+) -> KeyState {
+    let mut state = KeyState { cleared: own.cleared, ..KeyState::default() };
+    state.cleared.merge(&other.cleared);
+    let absent = Element::default();
+    for (name, element) in &own.elements {
+        let others = other.elements.get(name).unwrap_or(&absent);
+        let (mut merged, loser) = element.merged(others, name.kind, sides);
+        if let Some(loser) = loser {
+            resolve_conflict(name.kind, &mut merged, loser, out);
+        }
+        state.elements.insert(name.clone(), merged);
+    }
+    state
+}
+
+/// Records that an assignment has lost against the one in `merged`.
+fn resolve_conflict(kind: Kind, merged: &mut Element, loser: &Assignment, out: &mut Output<'_>) {
+    // Rule 4: a third region may have the loser, and never get the winner.
+    if !planted(Plant::DropsLoserSilently) {
+        merged.changed.insert(out.new_write());
+    }
+    let Some(winner) = &mut merged.assignment else { return };
+    let are_sketches = loser.precedence == Precedence::Union && !planted(Plant::DropsSketch);
+    match are_sketches.then(|| out.store.union(&winner.value, &loser.value)).flatten() {
+        // Rule 23: only a new union is a new write. Otherwise, two regions would never stop replacing
+        // each other's.
+        Some(union) if union == winner.value => {}
+        Some(union) if union == loser.value => *winner = loser.clone(),
+        Some(value) => *winner = Assignment { version: out.new_write(), value, ..*winner },
+        None => out.conflicts += u64::from(kind.is_data() && winner.value != loser.value),
+    }
+}
+
 impl SlotState {
     /// Returns `None` if the slot lacks writes that the delta builds on.
     pub(crate) fn merge(
         &self,
         delta: &Delta,
         since: &Vector,
-        store: &dyn Store,
+        store: &View<'_>,
         now: Timestamp,
         emit: &mut dyn FnMut(Edit),
     ) -> Result<Option<Merged>, Error> {
@@ -79,9 +159,10 @@ impl SlotState {
         }
         let stable = clock.progress.stable;
 
-        let mut out = Output::new(store, emit, clock.next_version(now));
+        let mut out = Output::new(delta.slot, store, emit, clock.next_version(now));
         delta.for_each_key(|key, mut other| {
             other.collect(if planted(Plant::SkipsCommonStable) { delta.stable } else { stable });
+            out.begin_key(self.stream_news(store, &key, &mut other, &sides), &mut other);
             if !sides.own.includes(&other.cleared)
                 && let Some(vacated) = self.superseded_records(&key, &sides.other)
             {
@@ -95,7 +176,8 @@ impl SlotState {
         if out.has_written {
             clock.vector.insert(out.version);
         }
-        let notes = Note::updates(delta.slot, &clock, out.records);
+        let mut notes = Note::updates(delta.slot, &clock, out.records);
+        notes.extend(out.notes);
         Ok(Some(Merged { notes, conflicts: out.conflicts, outlived: out.outlived }))
     }
 
@@ -115,14 +197,14 @@ impl SlotState {
     /// The names of a key's string and of its members with a record. With `is_filled`, of all members.
     pub(crate) fn recent_names(
         &self,
-        store: &dyn Store,
+        store: &View<'_>,
         key: &KeyName,
         is_filled: bool,
     ) -> BTreeSet<Name> {
         let (_, members) = self.table().key(key);
         let mut names = BTreeSet::from_iter(members.map(|(name, _)| name).chain([Name::STRING]));
         if is_filled {
-            store.for_each_name(key, &mut |name| _ = names.insert(name));
+            store.for_each_member(key, &mut |name, _| _ = names.insert(name));
         }
         names
     }
@@ -130,7 +212,7 @@ impl SlotState {
     /// An element with its value.
     pub(crate) fn load(
         &self,
-        store: &dyn Store,
+        store: &View<'_>,
         key: &KeyName,
         head: &Head,
         name: &Name,
@@ -144,6 +226,22 @@ impl SlotState {
         };
         element.fill(name.kind, value);
         element
+    }
+
+    /// Adds the expiry time of each member, and the member of each expiry time, if they exist. One that a
+    /// delta omits is therefore known not to.
+    pub(crate) fn add_partners(
+        &self,
+        store: &View<'_>,
+        key: &KeyName,
+        head: &Head,
+        elements: &mut BTreeMap<Name, Element>,
+    ) {
+        let missing =
+            elements.keys().filter_map(Name::partner).filter(|name| !elements.contains_key(name));
+        let loaded = missing.map(|name| (self.load(store, key, head, &name), name));
+        let found: Vec<_> = loaded.filter(|(element, _)| *element != Element::default()).collect();
+        elements.extend(found.into_iter().map(|(element, name)| (name, element)));
     }
 
     fn merge_key(
@@ -165,21 +263,27 @@ impl SlotState {
 
         // Rule 19: data that had expired before the other side created the key is deleted first, as on
         // one server. It would otherwise return, or take the new data with it.
-        let own_len = store.shape(&key).map_or(0, |(_, len)| len);
-        let own_names = || self.recent_names(store, &key, head.fill.is_some()).into_iter();
+
         let has_other_expired = expired_by(other.expiry(), &sides.own).is_some_and(|at| {
-            is_created_after(at, own_names().map(|name| load(&name)), own_len, &sides.other)
+            let mut names = self.recent_names(store, &key, head.fill.is_some());
+            names.retain(|name| name.kind.is_data());
+            is_created_after(
+                at,
+                names.iter().map(load),
+                store.count(&key, names.len() + 1),
+                &sides.other,
+            )
         });
         let has_own_expired = !has_other_expired
             && expired_by(store.value(&key, &Name::EXPIRY), &sides.other).is_some_and(|at| {
-                let data = other.elements.iter().filter(|(name, _)| name.kind != Kind::Expiry);
+                let data = other.elements.iter().filter(|(name, _)| name.kind.is_data());
                 is_created_after(at, data.map(|(_, element)| element), other.len, &sides.own)
             });
         if has_other_expired {
             other.remove_all(out.new_write());
         }
         if has_other_expired || has_own_expired {
-            out.outlived.push(key.clone());
+            out.outlived.push((key.clone(), Name::EXPIRY));
         }
 
         // A new deletion affects every element. Those without a record are stable, so the deletion
@@ -192,46 +296,55 @@ impl SlotState {
             own.elements.entry(name).or_insert_with_key(load);
         }
 
+        self.add_partners(store, &key, &head, &mut own.elements);
+        own.collect(stable);
+
         if has_own_expired {
             own.cleared.insert(out.new_write());
             own.remove_all(out.version);
         }
 
-        let mut state = KeyState { cleared: own.cleared, ..KeyState::default() };
-        state.cleared.merge(&other.cleared);
-        state.fill = head.fill.filter(|_| !is_cleared);
-        let absent = Element::default();
-        for (name, element) in &own.elements {
-            let others = other.elements.get(name).unwrap_or(&absent);
-            let (mut merged, loser) = element.merged(others, name.kind, sides);
-            if let Some(loser) = loser {
-                // Rule 4: a third region may have the loser, and never get the winner.
-                if !planted(Plant::DropsLoserSilently) {
-                    merged.changed.insert(out.new_write());
-                }
-                let differs = merged.assignment.as_ref().is_some_and(|it| it.value != loser.value);
-                out.conflicts += u64::from(differs && name.kind != Kind::Expiry);
-            }
-            state.elements.insert(name.clone(), merged);
-        }
+        remove_outlived_members(&key, &mut other, &sides.other, &own.elements, out);
+        remove_outlived_members(&key, &mut own, &sides.own, &other.elements, out);
 
-        let is_data =
-            |(name, element): &(&Name, &Element)| name.kind != Kind::Expiry && element.exists();
-        let touched = own.elements.iter().filter(is_data).count();
-        let shape = store.shape(&key).filter(|(_, len)| !is_cleared && touched < *len);
-        let mut untouched = shape.map(|(kind, _)| kind);
+        let mut state = merge_elements(&own, &other, sides, out);
+        state.fill = head.fill.filter(|_| !is_cleared);
+
+        let is_data = |(name, element): &(&Name, &Element)| name.kind.is_data() && element.exists();
+        let mut touched = own.elements.iter().filter(is_data).count();
+        // An object that was replaced or removed may hold values that the other side has not seen.
+        let rewritten = changed_json_values(&other, &sides.own);
+        for inner in
+            rewritten.iter().filter(|_| !is_cleared).flat_map(|name| store.descendants(&key, name))
+        {
+            touched += usize::from(!state.elements.contains_key(&inner));
+            state.elements.entry(inner).or_insert_with_key(load);
+        }
+        let mut untouched =
+            store.kind(&key).filter(|_| !is_cleared && touched < store.count(&key, touched + 1));
         let best_kind = state.elements.iter().filter(is_data).map(|(name, _)| name.kind).max();
         if untouched.take_if(|kind| Some(*kind) < best_kind).is_some() {
             // The stored type loses, so each of its elements must be removed.
-            store.for_each_name(&key, &mut |name| {
+            state.elements.entry(Name::STRING).or_insert_with_key(load);
+            store.for_each_member(&key, &mut |name, _| {
                 state.elements.entry(name).or_insert_with_key(load);
             });
         }
 
         let skips_string = !state.elements.contains_key(&Name::STRING);
-        state.elements.entry(Name::STRING).or_insert(head.string);
-        let mut draft = Draft { key, state, untouched, skips_string };
+        state.elements.entry(Name::STRING).or_insert_with(|| head.string.clone());
+        let mut draft = Draft { key: key.clone(), state, untouched, skips_string, rewritten };
         draft.resolve_types(out);
+        draft.resolve_parents(out, |name| if is_cleared { Element::default() } else { load(name) });
+        draft.resolve_member_expiries(out, |name, merged| {
+            let is_origin =
+                |side: &&KeyState| side.elements.get(name).is_some_and(|it| merged.shares_term(it));
+            [&own, &other]
+                .into_iter()
+                .filter(is_origin)
+                .map(|side| side.member_expiry(name))
+                .collect()
+        });
         draft.resolve_expiry(out, |draft| {
             let own = own.expiry().filter(|_| untouched.is_some() || draft.has_data_of(&own));
             own.max(other.expiry().filter(|_| draft.has_data_of(&other)))

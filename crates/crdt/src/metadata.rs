@@ -11,12 +11,14 @@ use slotward_topology::SlotRanges;
 use slotward_types::Slot;
 
 use crate::clock::{Clock, RegionSet, Timestamp};
+use crate::list::Lists;
+use crate::name::KeyName;
 use crate::note::{Note, ProgressGroups};
 use crate::record::{Head, Record};
 use crate::recovery::Recovery;
-use crate::store::{KeyName, Store};
+use crate::store::Store;
 use crate::table::{EMPTY, Table};
-use crate::write::Change;
+use crate::write::{Change, Writer};
 
 /// One slot's metadata.
 #[derive(Debug, Clone)]
@@ -25,9 +27,14 @@ pub struct SlotState {
     pub clock: Clock,
     /// Shared with snapshots, and copied if it changes before they have written it.
     table: Option<Arc<Table>>,
+    pub(crate) lists: Lists,
 }
 
 impl SlotState {
+    fn new(clock: Clock) -> SlotState {
+        SlotState { clock, table: None, lists: Lists::default() }
+    }
+
     pub(crate) fn table(&self) -> &Table {
         self.table.as_deref().unwrap_or(&EMPTY)
     }
@@ -196,12 +203,8 @@ impl Metadata {
         now: Timestamp,
     ) -> Option<Vec<Note>> {
         self.edit(slot, |state| {
-            let mut records = Vec::new();
-            for (key, change) in changes {
-                state.write(store, key, change, now, &mut records);
-            }
             self.bump_revision(slot);
-            Note::updates(slot, &state.clock, records)
+            Writer::new(slot, state, store, now).write_all(changes)
         })
     }
 
@@ -215,10 +218,16 @@ impl Metadata {
         now: Timestamp,
     ) -> Vec<Note> {
         let mut confirmed = Vec::new();
+        let mut asked_again = Vec::new();
         let mut advanced = ProgressGroups::default();
         // Adjacent slots usually have the same progress, before and after.
         let mut last = None;
         self.edit_clocks(slots, |slot, clock| {
+            if recovery.starts_second_round(slot, clock, regions) {
+                // The new floor makes the links ask for new reports.
+                clock.resume(now);
+                asked_again.push(slot);
+            }
             if recovery.is_intact(slot, clock, regions) {
                 clock.resumed = None;
                 confirmed.push(slot);
@@ -238,6 +247,9 @@ impl Metadata {
             advanced.insert(slot, &clock.progress);
         });
         let mut notes = Vec::new();
+        if !asked_again.is_empty() {
+            notes.push(Note::Resume(asked_again.into_iter().collect(), now));
+        }
         if !confirmed.is_empty() {
             notes.push(Note::Confirm(confirmed.into_iter().collect()));
         }
@@ -272,14 +284,17 @@ impl Metadata {
                 for slot in slots.slots() {
                     if self.clock(slot).is_none_or(|clock| clock.identity != *identity) {
                         let clock = Clock::blank(*identity, *now);
-                        self.replace(slot, Some(SlotState { clock, table: None }));
+                        self.replace(slot, Some(SlotState::new(clock)));
                     }
                 }
             }
             Note::Resume(slots, now) => self.edit_clocks(slots, |_, clock| clock.resume(*now)),
             Note::Confirm(slots) => self.edit_clocks(slots, |_, clock| clock.resumed = None),
             Note::Load(slot, clock) => {
-                self.replace(*slot, Some(SlotState { clock: **clock, table: None }));
+                self.replace(*slot, Some(SlotState::new(**clock)));
+            }
+            Note::List(slot, key, splices) => {
+                self.edit(*slot, |state| state.lists.apply(key, splices));
             }
             Note::Forget(slots) => {
                 for slot in slots.slots() {
@@ -303,10 +318,13 @@ pub struct Snapshot(Vec<(Slot, SlotState)>);
 impl Snapshot {
     /// The notes that restore it.
     pub fn into_notes(self) -> impl Iterator<Item = Note> {
-        self.0.into_iter().flat_map(|(slot, SlotState { clock, table })| {
+        self.0.into_iter().flat_map(|(slot, SlotState { clock, table, lists })| {
             let updates =
                 table.map(|it| Note::updates(slot, &clock, it.records().cloned().collect()));
-            [Note::Load(slot, Box::new(clock))].into_iter().chain(updates.into_iter().flatten())
+            [Note::Load(slot, Box::new(clock))]
+                .into_iter()
+                .chain(updates.into_iter().flatten())
+                .chain(lists.notes(slot))
         })
     }
 }

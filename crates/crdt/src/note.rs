@@ -8,7 +8,9 @@ use slotward_topology::SlotRanges;
 use slotward_types::Slot;
 
 use crate::clock::{Clock, Identity, Progress, Timestamp, Vector};
+use crate::name::KeyName;
 use crate::plant::{Plant, planted};
+use crate::positions::Splice;
 use crate::record::Record;
 use crate::{Error, encode};
 
@@ -45,6 +47,8 @@ pub enum Note {
     Load(Slot, Box<Clock>),
     /// The slots have moved away, or the region has left its group.
     Forget(SlotRanges),
+    /// Changes the positions of a list's elements.
+    List(Slot, KeyName, Vec<Splice>),
 }
 
 impl Note {
@@ -89,7 +93,9 @@ impl Note {
             !slots.is_empty()
         };
         let is_needed = match &mut self {
-            Note::Update { slot, .. } | Note::Load(slot, _) => moving.contains(*slot),
+            Note::Update { slot, .. } | Note::Load(slot, _) | Note::List(slot, ..) => {
+                moving.contains(*slot)
+            }
             Note::Advance(groups) => {
                 groups.retain_mut(|(_, slots)| restrict(slots));
                 !groups.is_empty() && !planted(Plant::MoveDropsHeartbeats)
@@ -140,15 +146,20 @@ mod tests {
     use slotward_types::tag_of;
 
     use super::*;
-    use crate::{Change, EmptyStore, KeyName, Kind, Metadata, Name, RegionId};
+    use crate::{Change, EmptyStore, Kind, ListChange, Metadata, Name, RegionId};
 
     #[test]
     fn damaged_notes_cause_no_panic() {
         let slots = SlotRanges::from_iter([Slot::ZERO]);
-        let identity = Identity { group: 1, region: RegionId::SECOND };
+        let identity = Identity { token: 1, region: RegionId::SECOND };
         let open = Note::Open(slots.clone(), identity, Timestamp(1));
         let key = KeyName { db: 0, name: tag_of(Slot::ZERO).into() };
-        let changes = [Change::Deleted, Change::Removed(Name::new(Kind::Hash, b"field"))];
+        let changes = [
+            Change::Deleted,
+            Change::Removed(Name::new(Kind::Hash, b"field")),
+            Change::List(3, ListChange::Removed(1..2)),
+            Change::List(2, ListChange::Pushed { is_head: true, count: 2 }),
+        ];
         let metadata = Metadata::default();
         let write = || {
             metadata.write(

@@ -70,6 +70,22 @@ plants! {
     MoveDropsHeartbeats,
     /// Rule 19: expired data merges with a key that was created later.
     MergesExpiredData,
+    /// Rule 13: with three regions or more, one round of reports is enough.
+    TrustsFirstReports,
+    /// Rule 20: the positions of pushed elements do not differ by region.
+    ReusesPositions,
+    /// Rule 21: a value outlives the object or the stream that it is in.
+    KeepsOrphans,
+    /// Rule 22: a group does not deliver entries that arrive behind its last ID.
+    SkipsLateEntries,
+    /// Rule 22: `XGROUP` skips entries that it had not seen.
+    SkipsUnseenEntries,
+    /// Rule 22: an acknowledgement also covers all earlier entries.
+    AcknowledgesPrefix,
+    /// Rule 23: of two concurrent HyperLogLogs, the later one wins.
+    DropsSketch,
+    /// Rule 24: a member's TTL merges without regard to its value.
+    SeparatesMemberTtl,
 }
 
 #[cfg(feature = "plants")]

@@ -2,20 +2,23 @@
 //!
 //! Those writes cannot simply be merged: their versions claim to have seen the lost ones.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::Error;
 use crate::amount::Amount;
 use crate::clock::{Progress, RegionId, Timestamp, Vector, Version};
 use crate::delta::{Delta, KeyState};
-use crate::draft::{Draft, Output};
-use crate::element::{Element, Run};
-use crate::merge::{Merged, expired_by, is_created_after};
+use crate::draft::Draft;
+use crate::element::{Element, Precedence, Run, Sides};
+use crate::list::View;
+use crate::merge::{Merged, expired_by, is_created_after, remove_outlived_members};
 use crate::metadata::SlotState;
+use crate::name::{KeyName, Kind, Name};
 use crate::note::Note;
+use crate::output::Output;
 use crate::plant::{Plant, planted};
 use crate::recovery::Report;
-use crate::store::{Edit, KeyName, Kind, Name, Store};
+use crate::store::Edit;
 
 struct Rebase {
     region: RegionId,
@@ -34,7 +37,7 @@ impl SlotState {
         copy: &Delta,
         progress: &Progress,
         loss: &Report,
-        store: &dyn Store,
+        store: &View<'_>,
         now: Timestamp,
         emit: &mut dyn FnMut(Edit),
     ) -> Result<Option<Merged>, Error> {
@@ -76,7 +79,7 @@ impl SlotState {
         clock.progress.merge(progress);
         clock.resumed = None;
 
-        let mut out = Output::new(store, emit, clock.next_version(now));
+        let mut out = Output::new(copy.slot, store, emit, clock.next_version(now));
         out.keeps_records = false;
         let mut local_keys = self.keys(copy.slot, store);
         copy.for_each_key(|key, mut state| {
@@ -92,6 +95,9 @@ impl SlotState {
         }
         let mut notes = vec![Note::Load(copy.slot, Box::new(clock))];
         notes.extend(Note::updates(copy.slot, &clock, out.records));
+        // The edits build on the positions that the lists have now.
+        notes.extend(self.lists.notes(copy.slot));
+        notes.extend(out.notes);
         Ok(Some(Merged { notes, conflicts: out.conflicts, outlived: out.outlived }))
     }
 }
@@ -104,6 +110,8 @@ impl Rebase {
     /// Repeats the recent writes to a key on its `state` in the copy.
     fn key(&self, slot: &SlotState, key: KeyName, mut state: KeyState, out: &mut Output<'_>) {
         let store = out.store;
+        let sides = Sides { own: slot.clock.vector, other: self.copied, prefers_other: true };
+        out.begin_key(slot.stream_news(store, &key, &mut state, &sides), &mut state);
         let (head, mut members) = slot.table().key(&key);
         let has_changed = |changed: Vector| changed[self.region] > self.delivered;
         if !has_changed(head.changed()) && !members.any(|(_, element)| has_changed(element.changed))
@@ -123,14 +131,15 @@ impl Rebase {
 
         // Rule 19. The other region has deleted no expired key while this one was away.
         let is_outlived = expired_by(state.expiry(), &slot.clock.vector).is_some_and(|at| {
-            let data = local.iter().filter(|(name, _)| name.kind != Kind::Expiry);
-            let len = store.shape(&key).map_or(0, |(_, len)| len);
+            let data = local.iter().filter(|(name, _)| name.kind.is_data());
+            let len = store.count(&key, local.len() + 1);
             is_created_after(at, data.map(|(_, element)| element), len, &self.copied)
         });
         if is_outlived {
             state.remove_all(out.new_write());
-            out.outlived.push(key.clone());
+            out.outlived.push((key.clone(), Name::EXPIRY));
         }
+        remove_outlived_members(&key, &mut state, &self.copied, &local, out);
         // Rule 10. If the other region has deleted the key, recent data keeps its local TTL.
         let previous_expiry = if state.elements.values().any(Element::exists) {
             state.expiry()
@@ -148,13 +157,37 @@ impl Rebase {
         }
 
         for (name, local) in local {
-            let kind = name.kind;
-
-            self.repeat(kind, local, state.elements.entry(name).or_default(), out);
+            // A write that has left a member without a TTL has no record of removing one.
+            if local.removed_at > self.delivered
+                && let Some(expiry) = name
+                    .partner()
+                    .filter(|it| it.kind.is_expiry() && store.value(&key, it).is_none())
+                && let Some(expiry) = state.elements.get_mut(&expiry)
+            {
+                self.remove_seen(expiry, out.new_write());
+            }
+            self.repeat(name.kind, local, state.elements.entry(name).or_default(), out);
+        }
+        // A stored TTL stays unless the draft lists it.
+        let partners = state.elements.keys().filter_map(Name::partner);
+        for name in Vec::from_iter(partners.filter(|name| store.value(&key, name).is_some())) {
+            state.elements.entry(name).or_default();
         }
 
-        let mut draft = Draft { key, state, untouched: None, skips_string: false };
+        let mut draft = Draft {
+            key: key.clone(),
+            state,
+            untouched: None,
+            skips_string: false,
+            rewritten: BTreeSet::new(),
+        };
         draft.resolve_types(out);
+        draft.resolve_parents(out, |_| Element::default());
+        let version = out.version;
+        draft.resolve_member_expiries(out, |name, merged| {
+            let local = name.partner().and_then(|expiry| store.value(&key, &expiry));
+            Vec::from_iter(merged.is_all_from(version).then_some(local))
+        });
         draft.resolve_expiry(out, |_| previous_expiry);
         draft.commit(out);
     }
@@ -171,9 +204,19 @@ impl Rebase {
     }
 
     /// Repeats the recent part of `local` on an element of the copy.
-    fn repeat(&self, kind: Kind, local: Element, element: &mut Element, out: &mut Output<'_>) {
+    fn repeat(&self, kind: Kind, mut local: Element, element: &mut Element, out: &mut Output<'_>) {
         let version = out.new_write();
         element.changed.insert(version);
+        // Rule 23: `PFADD` adds to the lost HyperLogLog, although it was recorded as its replacement.
+        if let Some(own) = &mut local.assignment
+            && own.precedence == Precedence::Union
+            && self.is_recent(own.version)
+            && let Some(union) =
+                element.value(kind).and_then(|copied| out.store.union(&own.value, &copied))
+        {
+            own.value = union;
+            element.assignment = None;
+        }
         if local.removed_at > self.delivered {
             self.remove_seen(element, version);
             // The removal may have seen the start of a run that has grown since.
@@ -186,7 +229,7 @@ impl Rebase {
         if let Some(mut own) = local.assignment.filter(|own| self.is_recent(own.version)) {
             let rival = element.assignment.as_ref();
             let differs = rival.is_some_and(|rival| rival.value != own.value);
-            out.conflicts += u64::from(differs && kind != Kind::Expiry);
+            out.conflicts += u64::from(differs && kind.is_data());
             // The original version decides, so that the later write still wins.
             if rival.is_none_or(|rival| own.beats(rival, kind)) {
                 own.version = version;

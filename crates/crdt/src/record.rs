@@ -11,7 +11,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::clock::{Timestamp, Vector, Version};
 use crate::element::{Element, Precedence};
-use crate::store::{KeyName, Kind, Name};
+use crate::name::{KeyName, Kind, Name};
 use crate::{Error, encode};
 
 /// Room for the usual record, besides its names.
@@ -26,7 +26,7 @@ pub(crate) const TIMESTAMP_BITS: u32 = 61;
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Fill {
     pub(crate) version: Version,
-    /// The number of members at the time.
+    /// The number of members at the time, or a lower bound if there were many.
     pub(crate) len: usize,
 }
 

@@ -1,138 +1,142 @@
-//! The keyspace as this crate sees it: keys that consist of elements.
+//! The keyspace as this crate reads it, and the edits that it asks for.
 
-use serde::{Deserialize, Serialize};
+use std::ops::Range;
+
 use slotward_types::{Slot, UnixMillis};
 
-/// The value of a TTL that was removed explicitly. It is later than any expiry time.
-pub(crate) const NEVER: [u8; 8] = [u8::MAX; 8];
+use crate::name::{EntryId, KeyName, Kind, Name};
 
-/// A key and its database.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct KeyName {
-    /// The database's number.
-    pub db: u16,
-    /// The key's bytes.
-    #[serde(with = "serde_bytes")]
-    pub name: Vec<u8>,
-}
-
-/// The type of an element. If a key has concurrent values of several types, the last one wins.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Kind {
-    /// A key's expiry time: see [`encode_expiry`].
-    Expiry,
-    /// A value that cannot be merged. It has no elements.
-    Unsupported,
-    /// A whole string.
-    String,
-    /// A member of a set. Its value is empty.
-    Set,
-    /// A member of a sorted set: see [`encode_score`].
-    SortedSet,
-    /// A field of a hash.
-    Hash,
-}
-
-/// Identifies an element within its key.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Name {
-    /// The element's type.
-    pub kind: Kind,
-    /// The field or member. Empty for a string or an expiry time.
-    #[serde(with = "serde_bytes")]
-    pub member: Vec<u8>,
-}
-
-impl Name {
-    /// A key's string.
-    pub const STRING: Name = Name { kind: Kind::String, member: Vec::new() };
-    /// A key's expiry time.
-    pub const EXPIRY: Name = Name { kind: Kind::Expiry, member: Vec::new() };
-
-    /// A field or member.
-    pub fn new(kind: Kind, member: &[u8]) -> Name {
-        Name { kind, member: member.to_vec() }
-    }
-
-    /// Whether the keyspace could store this element.
-    pub(crate) fn accepts(&self, value: &[u8]) -> bool {
-        match self.kind {
-            Kind::Expiry => value == NEVER || decode_expiry(value).is_some_and(|at| at.0 > 0),
-            Kind::SortedSet => decode_score(value).is_some(),
-            Kind::String | Kind::Hash => true,
-            Kind::Set => value.is_empty(),
-            Kind::Unsupported => false,
-        }
-    }
-}
-
-/// Read access to locked slots. Expired keys count as present.
+/// Read access to locked slots. Expired keys and members count as present.
+///
+/// The default methods describe a store without keys.
 pub trait Store {
-    /// The key's type and its number of elements, without the expiry time.
-    fn shape(&self, key: &KeyName) -> Option<(Kind, usize)>;
-
-    /// An element's value.
-    fn value(&self, key: &KeyName, name: &Name) -> Option<Vec<u8>>;
-
-    /// Visits the names of the key's elements, without the expiry time.
-    fn for_each_name(&self, key: &KeyName, visit: &mut dyn FnMut(Name));
-
     /// The slot's keys in all databases.
-    fn keys(&self, slot: Slot) -> Vec<KeyName>;
-}
-
-/// A store without keys. That is enough to record deletions.
-pub struct EmptyStore;
-
-impl Store for EmptyStore {
-    fn shape(&self, _: &KeyName) -> Option<(Kind, usize)> {
-        None
-    }
-
-    fn value(&self, _: &KeyName, _: &Name) -> Option<Vec<u8>> {
-        None
-    }
-
-    fn for_each_name(&self, _: &KeyName, _: &mut dyn FnMut(Name)) {}
-
-    fn keys(&self, _: Slot) -> Vec<KeyName> {
+    fn keys(&self, _slot: Slot) -> Vec<KeyName> {
         Vec::new()
     }
+
+    /// The key's type.
+    fn kind(&self, _key: &KeyName) -> Option<Kind> {
+        None
+    }
+
+    /// The number of the key's [data](Kind::is_data) elements. Counting may stop at `limit`.
+    fn count(&self, _key: &KeyName, _limit: usize) -> usize {
+        0
+    }
+
+    /// An element's value. Lists are read by index instead.
+    fn value(&self, _key: &KeyName, _name: &Name) -> Option<Vec<u8>> {
+        None
+    }
+
+    /// Visits the elements of a collection other than a list, and the expiry times of its members.
+    /// JSON values come in the order of their document.
+    fn for_each_member(&self, _key: &KeyName, _visit: &mut dyn FnMut(Name, Vec<u8>)) {}
+
+    /// The elements of a list at these indexes, which may exceed its length.
+    fn list_range(&self, _key: &KeyName, _range: Range<usize>) -> Vec<Vec<u8>> {
+        Vec::new()
+    }
+
+    /// The elements in a JSON object, at any depth.
+    fn descendants(&self, _key: &KeyName, _object: &Name) -> Vec<Name> {
+        Vec::new()
+    }
+
+    /// A number that grows in the order of a JSON document.
+    fn offset(&self, _key: &KeyName, _name: &Name) -> Option<usize> {
+        None
+    }
+
+    /// A stream's consumer groups, and the last ID that each has delivered.
+    fn groups(&self, _key: &KeyName) -> Vec<(Vec<u8>, EntryId)> {
+        Vec::new()
+    }
+
+    /// A group's pending entries, including the [late](GroupEdit::late) ones.
+    fn pending(&self, _key: &KeyName, _group: &[u8]) -> Vec<EntryId> {
+        Vec::new()
+    }
+
+    /// The IDs of a stream's entries after `after`, and up to `last`.
+    fn entries(&self, _key: &KeyName, _after: EntryId, _last: EntryId) -> Vec<EntryId> {
+        Vec::new()
+    }
+
+    /// The union of two HyperLogLogs, if both are valid. If one contains the other, it is returned
+    /// unchanged; if they are equivalent, `first` is.
+    fn union(&self, _first: &[u8], _second: &[u8]) -> Option<Vec<u8>> {
+        None
+    }
 }
 
-/// The changes that a merge makes to one key, in the order of the fields.
-#[derive(Debug, Clone, PartialEq, Eq)]
+/// A store without keys. That is enough to record removals.
+pub struct EmptyStore;
+
+impl Store for EmptyStore {}
+
+/// The changes that a merge makes to one key.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Edit {
     /// The key to change.
     pub key: KeyName,
     /// Whether the key is deleted first.
     pub deletes: bool,
-    /// The elements to add or overwrite, which are all of one type.
+    /// The elements to add or overwrite. A member is listed with its expiry time, and a JSON object
+    /// with all that it contains.
     pub set: Vec<(Name, Vec<u8>)>,
     /// The elements to remove. At least one other remains.
     pub removed: Vec<Name>,
+    /// For a list, instead of the above: changes by their index in the old list, ascending.
+    pub list: Vec<(usize, ListEdit)>,
+    /// The consumer groups whose deliveries change, after their stream's other changes.
+    pub groups: Vec<GroupEdit>,
     /// The key's expiry time afterwards.
     pub expires_at: Option<UnixMillis>,
     /// Whether that time must be written.
     pub changes_expiry: bool,
 }
 
-/// The value of an expiry time. Later times compare higher as bytes.
-pub fn encode_expiry(at: UnixMillis) -> Vec<u8> {
-    at.0.max(1).to_be_bytes().to_vec()
+impl Edit {
+    /// The type of the elements that are set or removed.
+    pub fn kind(&self) -> Option<Kind> {
+        let names = self.set.iter().map(|(name, _)| name).chain(&self.removed);
+        names.map(|name| name.kind).find(|kind| kind.is_data())
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        !self.deletes
+            && !self.changes_expiry
+            && self.set.is_empty()
+            && self.removed.is_empty()
+            && self.list.is_empty()
+            && self.groups.is_empty()
+    }
 }
 
-pub(crate) fn decode_expiry(value: &[u8]) -> Option<UnixMillis> {
-    let bytes = value.try_into().ok().filter(|bytes| *bytes != NEVER)?;
-    Some(UnixMillis(i64::from_be_bytes(bytes)))
+/// A change at an index of a list.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum ListEdit {
+    /// Inserts before the element there.
+    Insert(Vec<u8>),
+    /// Overwrites the element.
+    Set(Vec<u8>),
+    /// Removes the element.
+    Remove,
 }
 
-/// The value of a sorted set's member.
-pub fn encode_score(score: f64) -> Vec<u8> {
-    score.to_le_bytes().to_vec()
-}
-
-/// The inverse of [`encode_score`].
-pub fn decode_score(value: &[u8]) -> Option<f64> {
-    Some(f64::from_le_bytes(value.try_into().ok()?)).filter(|score| !score.is_nan())
+/// A change of what a consumer group has yet to deliver.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct GroupEdit {
+    /// The group's name.
+    pub name: Vec<u8>,
+    /// Its last delivered ID afterwards.
+    pub last: EntryId,
+    /// Entries up to that ID that it must still deliver, unless they have been deleted.
+    pub late: Vec<EntryId>,
+    /// Entries that are no longer pending.
+    pub acknowledged: Vec<EntryId>,
+    /// Entries that are no longer late. As with `XGROUP SETID`, a consumer keeps those that it has.
+    pub skipped: Vec<EntryId>,
 }

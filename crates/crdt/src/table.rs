@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 
 use crate::clock::{RegionId, Timestamp, Vector, Version};
 use crate::element::Element;
+use crate::name::{KeyName, Name};
 use crate::record::{Head, Record, TIMESTAMP_BITS};
-use crate::store::{KeyName, Name};
 
 /// The number of records from which trees are used. The simulator must reach both forms.
 const ARRAY_MAX: usize = if cfg!(feature = "plants") { 4 } else { 192 };

@@ -1,10 +1,25 @@
 //! Records the writes of this region's clients.
 
+use std::collections::BTreeSet;
+use std::ops::Range;
+
+use slotward_types::Slot;
+
 use crate::clock::{Timestamp, Version};
 use crate::element::{Element, Precedence};
 use crate::metadata::SlotState;
+use crate::name::{KeyName, Kind, Name};
+use crate::note::Note;
+use crate::positions::{Position, Positions, Span, Splice};
 use crate::record::{Fill, Record};
-use crate::store::{KeyName, Kind, Name, Store};
+use crate::store::Store;
+
+/// From this number of removals, one tombstone may stand for all. The simulator must reach it.
+const BULK_REMOVAL_MIN: usize = if cfg!(feature = "plants") { 2 } else { 4096 };
+/// The elements that remain are then sent again, so there may only be this many per removal.
+const REMAINING_PER_REMOVAL_MAX: usize = 8;
+/// See [`Fill::len`].
+const FILL_COUNT_LIMIT: usize = 16 << 10;
 
 /// What a command has done to a key.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -19,6 +34,24 @@ pub enum Change {
     Incremented(Name, Option<Vec<u8>>),
     /// An element was removed.
     Removed(Name),
+    /// A list was changed. The first field is its previous length.
+    List(usize, ListChange),
+}
+
+/// What a command has done to a list.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum ListChange {
+    /// Elements were added at one end.
+    Pushed {
+        /// Whether that is the left end.
+        is_head: bool,
+        /// Their number.
+        count: usize,
+    },
+    /// The element at this index was overwritten.
+    Assigned(usize),
+    /// The elements at these indexes were removed.
+    Removed(Range<usize>),
 }
 
 impl Change {
@@ -30,50 +63,183 @@ impl Change {
     pub const EMPTIED: Change = Change::Removed(Name::EXPIRY);
 }
 
-impl SlotState {
-    /// Records a change that `store` already has. Appends the new records to `out`.
-    pub(crate) fn write(
-        &mut self,
-        store: &dyn Store,
-        key: &KeyName,
-        change: &Change,
+/// Records changes that the store already has.
+pub(crate) struct Writer<'a> {
+    slot: Slot,
+    state: &'a mut SlotState,
+    store: &'a dyn Store,
+    now: Timestamp,
+    records: Vec<Record>,
+    notes: Vec<Note>,
+    /// Consecutive removals from one key, which are recorded together.
+    removed: Vec<Name>,
+}
+
+impl<'a> Writer<'a> {
+    pub(crate) fn new(
+        slot: Slot,
+        state: &'a mut SlotState,
+        store: &'a dyn Store,
         now: Timestamp,
-        out: &mut Vec<Record>,
-    ) {
-        let version = self.clock.next_version(now);
-        self.clock.vector.insert(version);
-        let start = out.len();
-        match change {
-            Change::Deleted => self.replace(None, key, version, out),
-            Change::Replaced => self.replace(Some(store), key, version, out),
-            Change::Removed(name) => {
-                out.push(self.edited(key, name, |element| element.remove(version)));
-            }
-            Change::Assigned(name, precedence) => {
-                // The value is the element's only term, so it need not be copied.
-                let assign =
-                    |element: &mut Element| element.assign(version, *precedence, Vec::new());
-                out.push(self.edited(key, name, assign));
-            }
-            Change::Incremented(name, old) => {
-                let closed = self.clock.progress.received[version.region].max(self.clock.floor);
-                let new = store.value(key, name).unwrap_or_default();
-                out.push(self.edited(key, name, |element| {
-                    if name.kind != Kind::String
-                        && old.is_some()
-                        && element.changed.is_empty()
-                        && let Some(fill) = self.head(key).fill
-                    {
-                        *element = fill.element();
-                    }
-                    element.fill(name.kind, old.clone());
-                    element.increment(name.kind, version, closed, &new);
-                }));
-            }
+    ) -> Self {
+        Writer {
+            slot,
+            state,
+            store,
+            now,
+            records: Vec::new(),
+            notes: Vec::new(),
+            removed: Vec::new(),
         }
-        self.insert(&out[start..]);
     }
 
+    /// Returns the notes to log.
+    pub(crate) fn write_all<'c>(
+        mut self,
+        changes: impl IntoIterator<Item = (&'c KeyName, &'c Change)>,
+    ) -> Vec<Note> {
+        let mut changes = changes.into_iter().peekable();
+        while let Some((key, change)) = changes.next() {
+            let version = self.state.clock.next_version(self.now);
+            self.state.clock.vector.insert(version);
+            self.write(key, change, version);
+            let removes_more = changes.peek().is_some_and(|(next_key, next)| {
+                *next_key == key
+                    && matches!(next, Change::Removed(_) | Change::List(_, ListChange::Removed(_)))
+            });
+            if !removes_more && !self.removed.is_empty() {
+                self.record_removals(key, version);
+            }
+        }
+        let mut notes = Note::updates(self.slot, &self.state.clock, self.records);
+        notes.append(&mut self.notes);
+        notes
+    }
+
+    fn write(&mut self, key: &KeyName, change: &Change, version: Version) {
+        match change {
+            Change::Deleted => self.replace(None, key, version),
+            Change::Replaced => self.replace(Some(self.store), key, version),
+            Change::Removed(name) if name.kind.is_data() => self.removed.push(name.clone()),
+            Change::Removed(name) => self.remove(key, name, version),
+            Change::Assigned(name, precedence) => self.assign(key, name, version, *precedence),
+            Change::Incremented(name, old) => self.increment(key, name, old.clone(), version),
+            Change::List(len, change) => self.write_list(key, *len, change, version),
+        }
+    }
+
+    fn push(&mut self, record: Record) {
+        self.state.insert(std::slice::from_ref(&record));
+        self.records.push(record);
+    }
+
+    /// A member's expiry time, if it has a record. Any other needs no tombstone, because a delta has
+    /// a member and its expiry time together.
+    fn recorded_expiry(&self, key: &KeyName, member: &Name) -> Option<Name> {
+        let expiry = member.partner().filter(|partner| partner.kind.is_expiry())?;
+        self.state.table().member(key, &expiry).map(|_| expiry)
+    }
+
+    fn remove(&mut self, key: &KeyName, name: &Name, version: Version) {
+        self.push(self.state.edited(key, name, |element| element.remove(version)));
+        if let Some(expiry) = self.recorded_expiry(key, name) {
+            self.remove(key, &expiry, version);
+        }
+    }
+
+    fn assign(&mut self, key: &KeyName, name: &Name, version: Version, precedence: Precedence) {
+        // The value is the element's only term, so it need not be copied.
+        self.push(
+            self.state.edited(key, name, |element| element.assign(version, precedence, Vec::new())),
+        );
+        if let Some(expiry) = self.recorded_expiry(key, name)
+            && self.store.value(key, &expiry).is_none()
+        {
+            self.remove(key, &expiry, version);
+        }
+    }
+
+    fn increment(&mut self, key: &KeyName, name: &Name, old: Option<Vec<u8>>, version: Version) {
+        let state = &*self.state;
+        let closed = state.clock.progress.received[version.region].max(state.clock.floor);
+        let new = self.store.value(key, name).unwrap_or_default();
+        let record = state.edited(key, name, |element| {
+            if name.kind != Kind::String
+                && old.is_some()
+                && element.changed.is_empty()
+                && let Some(fill) = state.head(key).fill
+            {
+                *element = fill.element();
+            }
+            element.fill(name.kind, old);
+            element.increment(name.kind, version, closed, &new);
+        });
+        self.push(record);
+    }
+
+    /// If much of a key is removed, it gets a tombstone as if it were deleted. The next delta then has
+    /// all that remains, and the receiver concludes the rest.
+    fn record_removals(&mut self, key: &KeyName, version: Version) {
+        let mut names = std::mem::take(&mut self.removed);
+        let limit = names.len() * REMAINING_PER_REMOVAL_MAX;
+        // A rebase would repeat that tombstone as a deletion.
+        if names.len() >= BULK_REMOVAL_MIN
+            && self.state.clock.is_confirmed()
+            && self.store.count(key, limit) < limit
+        {
+            let (mut head, members) = self.state.table().key(key);
+            let recorded: BTreeSet<Vec<u8>> = members.map(|(name, _)| name.member).collect();
+            names.retain(|name| recorded.contains(&name.member));
+            head.cleared.insert(version);
+            self.push(Record::of_head(key, head));
+        }
+        names.iter().for_each(|name| self.remove(key, name, version));
+    }
+
+    fn replace(&mut self, new: Option<&dyn Store>, key: &KeyName, version: Version) {
+        let start = self.records.len();
+        let kind = self.state.replace(new, key, version, &mut self.records);
+        self.state.insert(&self.records[start..]);
+        if self.state.lists.get(key).is_some() {
+            self.splice(key, Splice::Clear);
+        }
+        if kind == Some(Kind::List) {
+            let len = self.store.count(key, usize::MAX);
+            self.splice(key, Splice::Insert(Span::pushed(version, false, len)));
+        }
+    }
+
+    fn splice(&mut self, key: &KeyName, splice: Splice) {
+        self.state.lists.apply(key, std::slice::from_ref(&splice));
+        match self.notes.last_mut() {
+            Some(Note::List(_, same, splices)) if same == key => splices.push(splice),
+            _ => self.notes.push(Note::List(self.slot, key.clone(), vec![splice])),
+        }
+    }
+
+    fn write_list(&mut self, key: &KeyName, len: usize, change: &ListChange, version: Version) {
+        if len > 0 && self.state.lists.get(key).is_none() {
+            self.splice(key, Splice::Insert(Span::initial(version.region, len)));
+        }
+        let empty = Positions::default();
+        let positions = self.state.lists.get(key).unwrap_or(&empty);
+        let assigned = match change {
+            ListChange::Pushed { is_head, count } => {
+                let span = Span::pushed(version, *is_head, *count);
+                self.splice(key, Splice::Insert(span));
+                span.positions().map(Position::name).collect()
+            }
+            ListChange::Assigned(index) => positions.names(*index..index + 1),
+            ListChange::Removed(range) => {
+                self.removed.extend(positions.names(range.clone()));
+                return self.splice(key, Splice::Remove(range.clone()));
+            }
+        };
+        assigned.iter().for_each(|name| self.assign(key, name, version, Precedence::Latest));
+    }
+}
+
+impl SlotState {
     /// The record of an element after `edit`.
     fn edited(&self, key: &KeyName, name: &Name, edit: impl FnOnce(&mut Element)) -> Record {
         // A record that keeps changing never comes up for garbage collection, so it is done here.
@@ -90,14 +256,14 @@ impl SlotState {
         Record::of_member(key, name, element)
     }
 
-    /// Deletes a key, and assigns the elements that it has in `new`.
+    /// Deletes a key, and assigns the elements that it has in `new`. Returns their type.
     fn replace(
         &self,
         new: Option<&dyn Store>,
         key: &KeyName,
         version: Version,
         out: &mut Vec<Record>,
-    ) {
+    ) -> Option<Kind> {
         let stable = self.clock.progress.stable;
         // The key's tombstone stands for all elements. Only counters keep their own (rule 5).
         let clear = |kind: Kind, element: &mut Element| {
@@ -125,14 +291,16 @@ impl SlotState {
             out.push(Record::of_member(key, &name, element));
         }
         head.fill = None;
-        if let Some((kind, len)) = new.and_then(|store| store.shape(key)) {
+        let kind = new.and_then(|store| store.kind(key));
+        if let Some((kind, store)) = kind.zip(new) {
             assign(&mut head.expiry);
             if kind == Kind::String {
                 assign(&mut head.string);
             } else {
-                head.fill = Some(Fill { version, len });
+                head.fill = Some(Fill { version, len: store.count(key, FILL_COUNT_LIMIT) });
             }
         }
         out.push(Record::of_head(key, head));
+        kind
     }
 }

@@ -236,12 +236,9 @@ impl Entry {
         match self {
             Entry::Promote { basis: PromotionBasis::Forced, .. } => Features::FORCED_PROMOTION,
             Entry::SetCommon { kind: SharedStateKind::AuthKeys, .. } => Features::MEMBER_AUTH,
-            Entry::SetCommon { kind: SharedStateKind::Regions, payload, .. }
-                if slotward_regions::Regions::has_active(payload) =>
-            {
-                Features::ACTIVE_ACTIVE
+            Entry::SetCommon { kind: SharedStateKind::Regions, payload, .. } => {
+                slotward_regions::Regions::needed_feature(payload)
             }
-            Entry::SetCommon { kind: SharedStateKind::Regions, .. } => Features::REGIONS,
             Entry::PatchCommon { .. } => Features::SHARED_STATE_DELTAS,
             Entry::SetOpenSlot { .. } => Features::OPEN_SLOTS,
             _ => Features::NONE,

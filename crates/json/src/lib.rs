@@ -12,6 +12,7 @@ mod cbor;
 mod change;
 mod chunked;
 mod document;
+pub mod elements;
 mod floats;
 mod members;
 mod merge;

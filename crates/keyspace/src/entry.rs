@@ -25,6 +25,7 @@
 mod collection;
 mod defrag;
 mod lent;
+mod other;
 mod shape;
 
 use std::alloc::{Layout, alloc, dealloc, handle_alloc_error};
@@ -35,7 +36,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 use slotward_json::Document;
 use slotward_sketch::Sketch;
-use slotward_suggest::Suggestions;
 use slotward_timeseries::Series;
 use slotward_types::UnixMillis;
 
@@ -47,6 +47,7 @@ use crate::value::{Encoding, EntryRef, Str, StrBuf, Value, ValueRef, parse_int};
 pub(crate) use collection::{Collection, Foreign, collection_at, collection_ref};
 use lent::Lent;
 pub use lent::{LentValue, Loan};
+use other::Other;
 pub(crate) use shape::round_up;
 use shape::{
     ALIGN, HEADER, SHAPE_COMPACT, SHAPE_ENCODING_OVERRIDE, SHAPE_EXPIRY, SHAPE_KIND,
@@ -73,7 +74,7 @@ const VECTOR_SET: u8 = 10;
 const SKETCH: u8 = 11;
 const JSON: u8 = 12;
 const SERIES: u8 = 13;
-const SUGGESTIONS: u8 = 14;
+const OTHER: u8 = 14;
 const LENT: u8 = 15;
 
 /// Pointer tag for entries with a TTL. The bit is free because entries are at least 2-byte aligned.
@@ -129,8 +130,8 @@ pub(crate) enum Payload<'a> {
     Json(Document),
     /// A time series.
     Series(Box<Series>),
-    /// An autocomplete dictionary.
-    Suggestions(Box<Suggestions>),
+    /// One of the remaining types.
+    Other(Box<Other>),
     /// Another entry: see [`lent`].
     Lent(Arc<Lent>),
 }
@@ -159,7 +160,7 @@ impl<'a> Payload<'a> {
             Payload::Sketch(_) => SKETCH,
             Payload::Json(_) => JSON,
             Payload::Series(_) => SERIES,
-            Payload::Suggestions(_) => SUGGESTIONS,
+            Payload::Other(_) => OTHER,
             Payload::Lent(_) => LENT,
         }
     }
@@ -214,7 +215,10 @@ impl From<Value> for Payload<'static> {
             Value::Sketch(sketch) => Payload::Sketch(sketch),
             Value::Json(document) => Payload::Json(document),
             Value::Series(series) => Payload::Series(series),
-            Value::Suggestions(suggestions) => Payload::Suggestions(suggestions),
+            Value::Suggestions(suggestions) => {
+                Payload::Other(Box::new(Other::Suggestions(*suggestions)))
+            }
+            Value::Module(value) => Payload::Other(Box::new(Other::Module(value))),
         }
     }
 }
@@ -368,6 +372,11 @@ impl<'a> EntryView<'a> {
         self.kind_code() == INT
     }
 
+    /// Whether the value has the type of a loadable module.
+    pub(crate) fn is_module_value(self) -> bool {
+        self.kind_code() == OTHER && matches!(self.value(), ValueRef::Module(_))
+    }
+
     /// Whether the value is a string.
     #[inline]
     pub(crate) fn is_string(self) -> bool {
@@ -399,7 +408,7 @@ impl<'a> EntryView<'a> {
                 SKETCH => ValueRef::Sketch(&*self.at::<Box<Sketch>>(offset)),
                 JSON => ValueRef::Json(&*self.at::<Document>(offset)),
                 SERIES => ValueRef::Series(&*self.at::<Box<Series>>(offset)),
-                SUGGESTIONS => ValueRef::Suggestions(&*self.at::<Box<Suggestions>>(offset)),
+                OTHER => (*self.at::<Box<Other>>(offset)).value(),
                 _ => self.lent_holder_value(),
             }
         }
@@ -475,9 +484,8 @@ impl<'a> EntryView<'a> {
             ValueRef::Sketch(sketch) => size_of::<Sketch>() + sketch.heap_bytes(),
             ValueRef::Json(document) => document.heap_bytes(),
             ValueRef::Series(series) => size_of::<Series>() + series.heap_bytes(),
-            ValueRef::Suggestions(suggestions) => {
-                size_of::<Suggestions>() + suggestions.heap_bytes()
-            }
+            ValueRef::Suggestions(suggestions) => size_of::<Other>() + suggestions.heap_bytes(),
+            ValueRef::Module(value) => size_of::<Other>() + value.bytes,
         }
     }
 }
@@ -492,7 +500,7 @@ unsafe impl Sync for Entry {}
 const _: () = {
     const fn assert_send_sync<T: Send + Sync>() {}
     assert_send_sync::<(Vec<u8>, List, Hash, Set, SortedSet, Box<Stream>, Array, Box<VectorSet>)>();
-    assert_send_sync::<(Box<Sketch>, Box<Series>, Document, Box<Suggestions>)>();
+    assert_send_sync::<(Box<Sketch>, Box<Series>, Document, Box<Other>)>();
 };
 
 impl Entry {
@@ -589,9 +597,7 @@ impl Entry {
                 Payload::Sketch(sketch) => view.at::<Box<Sketch>>(offset).write(sketch),
                 Payload::Json(document) => view.at::<Document>(offset).write(document),
                 Payload::Series(series) => view.at::<Box<Series>>(offset).write(series),
-                Payload::Suggestions(suggestions) => {
-                    view.at::<Box<Suggestions>>(offset).write(suggestions)
-                }
+                Payload::Other(other) => view.at::<Box<Other>>(offset).write(other),
                 Payload::Lent(lent) => view.at::<Arc<Lent>>(offset).write(lent),
             }
         }
@@ -620,7 +626,7 @@ impl Entry {
                 SKETCH => Payload::Sketch(view.at::<Box<Sketch>>(offset).read()),
                 JSON => Payload::Json(view.at::<Document>(offset).read()),
                 SERIES => Payload::Series(view.at::<Box<Series>>(offset).read()),
-                SUGGESTIONS => Payload::Suggestions(view.at::<Box<Suggestions>>(offset).read()),
+                OTHER => Payload::Other(view.at::<Box<Other>>(offset).read()),
                 LENT => Payload::Lent(view.at::<Arc<Lent>>(offset).read()),
                 _ => match view.value() {
                     ValueRef::String(Str::Int(value)) => Payload::Int(value),
@@ -782,7 +788,7 @@ impl Entry {
                 Payload::Sketch(sketch) => Value::Sketch(sketch),
                 Payload::Json(document) => Value::Json(document),
                 Payload::Series(series) => Value::Series(series),
-                Payload::Suggestions(suggestions) => Value::Suggestions(suggestions),
+                Payload::Other(other) => other.into_value(),
                 Payload::Lent(lent) => lent.into_entry().into_value().0,
             };
             self.free();

@@ -81,6 +81,10 @@ pub struct LargeEntry {
 /// Whether an entry is delivered as a [`LargeEntry`].
 #[inline]
 pub(crate) fn is_large(entry: EntryView<'_>) -> bool {
+    // Saving it may have to wait for its module.
+    if entry.is_module_value() {
+        return true;
+    }
     // The settings limit the size of the packed encodings of hashes, sets and sorted sets.
     entry.memory() >= LARGE_BYTES_MIN
         && (entry.value().as_expiring().is_none()
@@ -92,6 +96,10 @@ fn freeze(db: DbIndex, table: &mut Table<Entry>, key: &[u8]) -> LargeEntry {
     let mut occupied = table.find_mut(table.hash(key), key).expect("the key is in the table");
     let value = match occupied.view().value().freeze_table() {
         Some(table) => Frozen::Table(table),
+        // Its address must not change, so it is never copied for a writer.
+        None if occupied.view().is_module_value() => {
+            Frozen::Lent(occupied.view().value().to_value().into())
+        }
         None => {
             if !occupied.view().is_lent() {
                 occupied.update(Entry::into_lent);

@@ -4,7 +4,7 @@ use slotward_json::Document;
 use slotward_sketch::{Sketch, SketchKind};
 use slotward_suggest::Suggestions;
 use slotward_timeseries::Series;
-use slotward_types::UnixMillis;
+use slotward_types::{ModuleTypes, ModuleValue, UnixMillis};
 
 use crate::collections::{Array, Hash, List, Set, SortedSet, Stream, VectorSet};
 
@@ -40,6 +40,8 @@ pub enum Kind {
     Series,
     /// An autocomplete dictionary.
     Suggestions,
+    /// A type of a loadable module, with its name.
+    Module(&'static str),
 }
 
 impl Kind {
@@ -58,6 +60,7 @@ impl Kind {
             Kind::Json => slotward_json::TYPE_NAME,
             Kind::Series => Series::TYPE,
             Kind::Suggestions => Suggestions::TYPE,
+            Kind::Module(name) => name,
         }
     }
 }
@@ -109,7 +112,7 @@ impl Encoding {
 }
 
 /// Size limits of the packed encodings. Names and defaults match Redis's settings.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone)]
 pub struct EncodingLimits {
     /// `hash-max-listpack-entries`
     pub hash_max_listpack_entries: usize,
@@ -133,6 +136,8 @@ pub struct EncodingLimits {
     pub stream_node_max_bytes: usize,
     /// `stream-node-max-entries`: entries in a block, removed ones included; 0 = no limit.
     pub stream_node_max_entries: usize,
+    /// The types of loadable modules that a decoded value may have.
+    pub module_types: ModuleTypes,
 }
 
 impl Default for EncodingLimits {
@@ -149,6 +154,7 @@ impl Default for EncodingLimits {
             list_compress_depth: 0,
             stream_node_max_bytes: 4096,
             stream_node_max_entries: 100,
+            module_types: ModuleTypes::NONE,
         }
     }
 }
@@ -287,6 +293,8 @@ pub enum ValueRef<'a> {
     Series(&'a Series),
     /// An autocomplete dictionary.
     Suggestions(&'a Suggestions),
+    /// A value of a loadable module's type.
+    Module(&'a ModuleValue),
 }
 
 impl ValueRef<'_> {
@@ -305,6 +313,7 @@ impl ValueRef<'_> {
             ValueRef::Json(_) => Kind::Json,
             ValueRef::Series(_) => Kind::Series,
             ValueRef::Suggestions(_) => Kind::Suggestions,
+            ValueRef::Module(value) => Kind::Module(value.object.type_name()),
         }
     }
 
@@ -328,6 +337,7 @@ impl ValueRef<'_> {
             | ValueRef::Sketch(_)
             | ValueRef::Series(_)
             | ValueRef::Suggestions(_)
+            | ValueRef::Module(_)
             | ValueRef::Json(_) => Encoding::Raw,
         }
     }
@@ -352,10 +362,11 @@ impl ValueRef<'_> {
             ValueRef::Json(document) => document.heap_bytes(),
             ValueRef::Series(series) => series.heap_bytes(),
             ValueRef::Suggestions(suggestions) => suggestions.heap_bytes(),
+            ValueRef::Module(value) => value.bytes,
         }
     }
 
-    /// An owned copy.
+    /// An owned copy. That of a module's value can only be saved.
     pub fn to_value(&self) -> Value {
         match *self {
             ValueRef::String(string) => Value::String(string.to_buf()),
@@ -370,6 +381,7 @@ impl ValueRef<'_> {
             ValueRef::Json(document) => Value::Json(document.clone()),
             ValueRef::Series(series) => Value::Series(Box::new(series.clone())),
             ValueRef::Suggestions(suggestions) => Value::Suggestions(Box::new(suggestions.clone())),
+            ValueRef::Module(value) => Value::Module(value.freeze()),
         }
     }
 }
@@ -401,6 +413,8 @@ pub enum Value {
     Series(Box<Series>),
     /// An autocomplete dictionary.
     Suggestions(Box<Suggestions>),
+    /// A value of a loadable module's type.
+    Module(ModuleValue),
 }
 
 impl Value {
@@ -419,6 +433,7 @@ impl Value {
             Value::Json(document) => ValueRef::Json(document),
             Value::Series(series) => ValueRef::Series(series),
             Value::Suggestions(suggestions) => ValueRef::Suggestions(suggestions),
+            Value::Module(value) => ValueRef::Module(value),
         }
     }
 }

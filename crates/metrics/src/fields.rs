@@ -189,6 +189,7 @@ pub(crate) static FIELDS: &[Field] = &[
     gauge("region_slots_stopped", "slotward_region_slots_stopped", "Slots that have stopped applying the other region's writes."),
     gauge("region_metadata_bytes", "slotward_region_metadata_bytes", "Estimated memory of an active region's metadata."),
     gauge("region_stable_age_ms", "slotward_region_stable_age_seconds", "Age of the oldest metadata that an active region must keep; negative if unknown.").divided_by(1e3),
+    counter("region_messages_dropped", "slotward_region_messages_dropped_total", "Published messages that could not be sent to another active region."),
     counter("region_conflicts", "slotward_region_conflicts_total", "Values that lost against a concurrent write in another active region."),
     gauge("proxy_links", "slotward_proxy_links", "Outgoing connections of the proxy ports."),
     counter("acl_access_denied_auth", "redis_acl_access_denied_auth_total", "Authentication failures."),

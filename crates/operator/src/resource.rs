@@ -115,6 +115,7 @@ pub(crate) struct Region {
     pub(crate) name: String,
     pub(crate) secret_name: String,
     pub(crate) announce: Option<String>,
+    pub(crate) join: Option<String>,
     #[serde(default)]
     pub(crate) service: Service,
 }

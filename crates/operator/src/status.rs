@@ -17,6 +17,7 @@ pub(crate) enum Phase {
     Scaling,
     Updating,
     Restoring,
+    Joining,
     Ready,
     Invalid,
     Paused,
@@ -41,6 +42,7 @@ pub(crate) enum Reason {
     UpdatePaused,
     OutsideMaintenanceWindow,
     Restoring,
+    JoiningRegions,
     Paused,
     Hibernating,
     Hibernated,
@@ -63,6 +65,7 @@ impl Reason {
             | Reason::UpdatePaused
             | Reason::OutsideMaintenanceWindow => Phase::Updating,
             Reason::Restoring => Phase::Restoring,
+            Reason::JoiningRegions => Phase::Joining,
             Reason::Paused => Phase::Paused,
             Reason::Hibernated => Phase::Hibernated,
         }

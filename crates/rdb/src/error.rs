@@ -44,13 +44,23 @@ pub enum RdbError {
     StreamCompression,
     /// A key whose value only a module can read.
     #[error(
-        "the key {key:?} holds a value of the module type {module}, which this server does not support"
+        "the key {key:?} holds a value of the module type {module}, which this server does not support without its module"
     )]
     ModuleValue {
         /// The key.
         key: String,
         /// The name of the type.
         module: String,
+    },
+    /// A value that its module has failed to load.
+    #[error("the key {key:?} holds an invalid value of the module type {module}: {reason}")]
+    ModuleRejected {
+        /// The key.
+        key: Box<str>,
+        /// The name of the type.
+        module: Box<str>,
+        /// Names the module.
+        reason: Box<str>,
     },
     /// Auxiliary data that only a module can read.
     #[error("found data of the module type {0}, which this server does not support")]
@@ -112,6 +122,9 @@ impl RdbError {
             RdbError::ModuleValue { module, .. } => {
                 RdbError::ModuleValue { key: display_key(key), module }
             }
+            RdbError::ModuleRejected { module, reason, .. } => {
+                RdbError::ModuleRejected { key: display_key(key).into(), module, reason }
+            }
             RdbError::Corrupt(what) if what == slotward_sketch::TOO_LARGE.0 => {
                 RdbError::ValueTooLarge { key: display_key(key), what }
             }
@@ -134,6 +147,7 @@ impl RdbError {
             | RdbError::Unsupported(_)
             | RdbError::StreamCompression
             | RdbError::ModuleValue { .. }
+            | RdbError::ModuleRejected { .. }
             | RdbError::ModuleData(_)
             | RdbError::ValueTooLarge { .. }
             | RdbError::UnknownKind { .. }

@@ -1,7 +1,7 @@
 //! Values that are module types in Redis: a type ID, tagged parts and an end marker.
 //!
-//! Each supported type has a `write_*` function and a branch in [`read`]. Other types are skipped,
-//! and the reader decides how to treat their keys.
+//! Each supported type has a `write_*` function and a branch in [`read`]. Other types
+//! belong to loadable modules.
 
 use std::io::Read;
 
@@ -13,6 +13,7 @@ use slotward_timeseries::Series;
 
 use crate::error::RdbError;
 use crate::input::Input;
+use crate::loadable_values;
 use crate::member_ttls;
 use crate::modules::{self, END, PartReader, PartWriter};
 use crate::output::Output;
@@ -64,6 +65,14 @@ pub(crate) fn write_suggestions(out: &mut Output<'_>, key: &[u8], suggestions: &
     out.number(END);
 }
 
+/// Whether the module type of this name is implemented here.
+pub fn is_built_in_type(name: &str) -> bool {
+    let ids = [vector_values::TYPE_ID, member_ttls::SET_ID, member_ttls::ZSET_ID];
+    [slotward_json::TYPE_NAME, Series::TYPE, Suggestions::TYPE].contains(&name)
+        || SketchKind::from_name(name).is_some()
+        || ids.into_iter().any(|id| modules::type_name(id) == name)
+}
+
 /// Reads the module value that follows a key.
 pub(crate) fn read<R: Read>(
     input: &mut Input<R>,
@@ -97,8 +106,7 @@ pub(crate) fn read<R: Read>(
             DecodedValue::Value(Value::Suggestions(suggestions))
         }
     } else {
-        modules::skip_parts(parts.0)?;
-        return Ok(DecodedValue::Module(name));
+        return loadable_values::read(parts.0, name, version, &limits.module_types);
     };
     parts.end()?;
     Ok(found)

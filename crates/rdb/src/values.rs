@@ -17,6 +17,7 @@ use crate::array_values;
 use crate::error::RdbError;
 use crate::input::Input;
 use crate::large::HashFormat;
+use crate::loadable_values;
 use crate::member_ttls;
 use crate::module_values;
 use crate::modules;
@@ -61,6 +62,7 @@ pub(crate) fn write_value(out: &mut Output<'_>, key: &[u8], value: &ValueRef<'_>
         ValueRef::Suggestions(suggestions) => {
             module_values::write_suggestions(out, key, suggestions)
         }
+        ValueRef::Module(value) => loadable_values::write(out, key, value),
     }
 }
 

@@ -101,9 +101,10 @@ fn content(value: ValueRef<'_>) -> Content {
             Content::VectorSet(format!("{whole:?} {elements:?}"))
         }
         ValueRef::Json(document) => Content::Json(document.to_text()),
-        ValueRef::Sketch(_) | ValueRef::Series(_) | ValueRef::Suggestions(_) => {
-            Content::Sketch(slotward_rdb::dump(&value, false))
-        }
+        ValueRef::Sketch(_)
+        | ValueRef::Series(_)
+        | ValueRef::Suggestions(_)
+        | ValueRef::Module(_) => Content::Sketch(slotward_rdb::dump(&value, false)),
         ValueRef::ZSet(zset) => Content::ZSet(
             zset.iter().map(|(member, score)| (member.to_vec(), score.to_bits())).collect(),
         ),

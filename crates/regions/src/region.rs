@@ -43,16 +43,18 @@ use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use slotward_topology::{NodeKind, Topology};
+use slotward_topology::{Features, NodeKind, Topology};
 use slotward_types::{NodeId, UnixMillis};
 
-use crate::active::Membership;
+use crate::active::{Membership, PairMembership};
 use crate::plant::{Plant, planted};
 use crate::positions::Checkpoint;
 
 const FORMAT_VERSION: u8 = 1;
 /// The version of a payload with active regions, which follow the pairs.
 const FORMAT_VERSION_ACTIVE: u8 = 2;
+/// The same, once any of them has merge version 2.
+const FORMAT_VERSION_ACTIVE_V2: u8 = 3;
 
 /// A region's role.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -363,16 +365,25 @@ impl Regions {
         self.pairs.contains_key(kind) || self.active.contains_key(kind)
     }
 
-    /// Whether only versions with active-active replication can read a payload.
-    pub fn has_active(payload: &[u8]) -> bool {
-        payload.first() == Some(&FORMAT_VERSION_ACTIVE)
+    /// The feature without which a payload cannot be read.
+    pub fn needed_feature(payload: &[u8]) -> Features {
+        match payload.first() {
+            Some(&FORMAT_VERSION_ACTIVE) => Features::ACTIVE_ACTIVE,
+            Some(&FORMAT_VERSION_ACTIVE_V2) => Features::ACTIVE_ACTIVE_V2,
+            _ => Features::REGIONS,
+        }
     }
 
     /// Decodes the payload in the Raft log.
     pub fn decode(payload: &[u8]) -> Option<Regions> {
         let (pairs, active) = match payload {
             [FORMAT_VERSION, rest @ ..] => (postcard::from_bytes(rest).ok()?, BTreeMap::new()),
-            [FORMAT_VERSION_ACTIVE, rest @ ..] => postcard::from_bytes(rest).ok()?,
+            [FORMAT_VERSION_ACTIVE, rest @ ..] => {
+                let (pairs, active): (_, Vec<(NodeKind, PairMembership)>) =
+                    postcard::from_bytes(rest).ok()?;
+                (pairs, active.into_iter().map(|(kind, own)| (kind, own.into())).collect())
+            }
+            [FORMAT_VERSION_ACTIVE_V2, rest @ ..] => postcard::from_bytes(rest).ok()?,
             _ => return None,
         };
         Some(Regions { pairs, active })
@@ -382,8 +393,11 @@ impl Regions {
     pub fn encode(&self) -> Vec<u8> {
         let payload = if self.active.is_empty() {
             postcard::to_stdvec(&(FORMAT_VERSION, &self.pairs))
+        } else if self.active.values().any(Membership::has_v2) {
+            postcard::to_stdvec(&(FORMAT_VERSION_ACTIVE_V2, &self.pairs, &self.active))
         } else {
-            postcard::to_stdvec(&(FORMAT_VERSION_ACTIVE, &self.pairs, &self.active))
+            let active = self.active.iter().map(|(kind, own)| (kind, PairMembership::from(own)));
+            postcard::to_stdvec(&(FORMAT_VERSION_ACTIVE, &self.pairs, Vec::from_iter(active)))
         };
         payload.expect("regions are serializable")
     }

@@ -19,7 +19,7 @@ use crate::commands::settings::external::ExternalSecrets;
 use crate::commands::{self, settings};
 use crate::connections::listen::{self, Listener};
 use crate::connections::worker;
-use crate::execution::call::CommandTable;
+use crate::execution::command_table::CommandTable;
 use crate::execution::{defrag, expiry};
 use crate::node::shutdown::ShutdownOptions;
 use crate::node::{Host, Node, NodeParams};
@@ -102,6 +102,7 @@ pub fn run(
     }
     aof::finish(&node);
     crate::regions::finish(&node);
+    slotward_modules::loaded().into_iter().for_each(slotward_modules::Module::shut_down);
     node.network.listen_sockets.remove_unix();
     drop(pid_file);
     tracing::warn!("Slotward is now ready to exit, bye bye...");
@@ -142,8 +143,10 @@ pub fn replay_aof(config: Config, folder: &Path, names: &[String]) -> anyhow::Re
 
 /// The startup parameters of a node without sentinels.
 fn standalone_params(config: Config, workers: usize) -> anyhow::Result<NodeParams> {
+    let table = CommandTable::new(&commands::all(), config.settings())?;
+    commands::module::load_configured(&table, &config)?;
     Ok(NodeParams {
-        commands: CommandTable::new(&commands::all(), &config.settings().rename_command.0)?,
+        commands: table,
         config,
         config_file: String::new(),
         workers,

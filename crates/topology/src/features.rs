@@ -27,16 +27,19 @@ impl Features {
     pub const REGIONS: Features = Features(1 << 4);
     /// Regions that all accept writes.
     pub const ACTIVE_ACTIVE: Features = Features(1 << 5);
+    /// Up to five such regions, and the types of merge version 2.
+    pub const ACTIVE_ACTIVE_V2: Features = Features(1 << 6);
     /// All features supported by this version.
-    pub const ALL: Features = Features(0b11_1111);
+    pub const ALL: Features = Features(0b111_1111);
 
-    const NAMES: [(Features, &str); 6] = [
+    const NAMES: [(Features, &str); 7] = [
         (Features::FORCED_PROMOTION, "forced-promotion"),
         (Features::SHARED_STATE_DELTAS, "common-deltas"),
         (Features::OPEN_SLOTS, "open-slots"),
         (Features::MEMBER_AUTH, "member-auth"),
         (Features::REGIONS, "regions"),
         (Features::ACTIVE_ACTIVE, "active-active"),
+        (Features::ACTIVE_ACTIVE_V2, "active-active-v2"),
     ];
 
     /// Whether every feature of `other` is in this set.

@@ -13,6 +13,7 @@ pub mod host_port;
 mod id;
 mod levenshtein;
 mod module_io;
+mod module_value;
 pub mod number;
 mod prefetch;
 mod retained;
@@ -26,6 +27,9 @@ pub use glob::{glob_match, glob_match_nocase};
 pub use id::{Epoch, Incarnation, InvalidHexId, NodeId, ReplId, ReplOffset};
 pub use levenshtein::Levenshtein;
 pub use module_io::{InvalidParts, Pieces, ReadParts, WriteParts, join_pieces};
+pub use module_value::{
+    ModuleObject, ModuleType, ModuleTypes, ModuleValue, Part, Parts, SavedValue,
+};
 pub use prefetch::prefetch;
 pub use retained::{has_retained, note_retained, take_retained};
 #[cfg(target_arch = "x86_64")]

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
-use slotward_commands::{Digest, digest_content, digest_table};
+use slotward_commands::{Digest, DigestScope, digest_content, digest_table};
 use slotward_keyspace::{DbIndex, EntryRef, Frozen, LargeEntry, Value};
 use slotward_regions::Position;
 use slotward_topology::SlotRanges;
@@ -55,18 +55,23 @@ pub struct KeyDigest {
 
 impl KeyDigest {
     /// Returns `None` for a key that has expired at the mark's cutoff.
-    pub fn of_entry(mark: &Mark, db: DbIndex, entry: &EntryRef<'_>) -> Option<KeyDigest> {
+    pub fn of_entry(
+        mark: &Mark,
+        scope: DigestScope,
+        db: DbIndex,
+        entry: &EntryRef<'_>,
+    ) -> Option<KeyDigest> {
         let cutoff = UnixMillis(mark.cutoff_ms);
         if entry.value.as_expiring().is_some_and(|members| members.is_fully_expired(cutoff)) {
             return None;
         }
         let alive = entry.value.without_expired(cutoff);
-        let value = digest_content(alive.as_ref().map_or(entry.value, Value::as_ref));
+        let value = digest_content(alive.as_ref().map_or(entry.value, Value::as_ref), scope);
         KeyDigest::new(mark, db, entry.key, value, entry.expires_at)
     }
 
     /// Gives the same result as [`KeyDigest::of_entry`], since a value may be large on one node only.
-    pub fn of_large_entry(mark: &Mark, entry: LargeEntry) -> Option<KeyDigest> {
+    pub fn of_large_entry(mark: &Mark, scope: DigestScope, entry: LargeEntry) -> Option<KeyDigest> {
         let LargeEntry { db, key, value, expires_at, .. } = entry;
         match value {
             Frozen::Table(table) => {
@@ -75,6 +80,7 @@ impl KeyDigest {
             }
             Frozen::Lent(value) => KeyDigest::of_entry(
                 mark,
+                scope,
                 db,
                 &EntryRef { key: &key, value: value.get(), expires_at },
             ),

@@ -81,6 +81,8 @@ region:
   secretName: ""
   # The HOST:PORT at which the other region reaches this one. If empty, the DNS name of the Service RELEASE-region.
   announce: ""
+  # The HOST:PORT of another region. This one joins it while it is empty, and all accept writes.
+  join: ""
   service: {type: ClusterIP, annotations: {}}
 
 metrics:

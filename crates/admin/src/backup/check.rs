@@ -17,6 +17,7 @@ use super::state::Kind;
 use super::store::{self, StoreOptions, StoredObject};
 use super::{losses, progress_bar};
 use crate::cluster::print_line;
+use crate::modules::ModuleOptions;
 use crate::stop;
 
 /// Minimum age of leftovers: a directory with a newer file may belong to a running backup.
@@ -41,6 +42,8 @@ pub(crate) struct Options {
     /// Scratch directory with space for one backup plus one shard
     #[arg(long, value_name = "FOLDER")]
     scratch: Option<PathBuf>,
+    #[command(flatten)]
+    modules: ModuleOptions,
     #[command(flatten)]
     identity: IdentityOptions,
     #[command(flatten)]
@@ -189,7 +192,7 @@ fn try_restore(plan: &Plan<'_>, options: &Options) -> anyhow::Result<()> {
     let mut definitions =
         Definitions::read(plan, |kind| is_absent(kind).then_some("not in the backup"))?;
     let mut scratch = Scratch::temporary(options.scratch.as_deref())?;
-    let dataset = Dataset::fetch(plan, &mut scratch)?;
+    let dataset = Dataset::fetch(plan, &mut scratch, &options.modules)?;
     definitions.verify(&dataset, &scratch)?;
     dataset.scan("verifying", |_, _| Ok(())).map(drop)
 }

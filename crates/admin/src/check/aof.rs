@@ -1,5 +1,7 @@
 //! `slotward check aof`.
 
+use crate::modules::ModuleOptions;
+
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
@@ -37,6 +39,8 @@ pub(crate) struct Options {
     /// The server's setting `databases` [default: as many as the log selects, at least 16]
     #[arg(long, value_name = "COUNT")]
     databases: Option<u64>,
+    #[command(flatten)]
+    modules: ModuleOptions,
 }
 
 /// The files of an AOF, in order.
@@ -89,7 +93,8 @@ pub(super) fn run(options: &Options, replay_aof: ReplayAof) -> anyhow::Result<bo
     if is_intact
         && log.is_complete
         && !options.syntax_only
-        && let Err(error) = replay(&log, options.databases.unwrap_or(databases), replay_aof)
+        && let Err(error) =
+            replay(&log, options.databases.unwrap_or(databases), &options.modules, replay_aof)
     {
         writeln!(out, "A server would not start from this log: {error:#}")?;
         return Ok(false);
@@ -99,12 +104,18 @@ pub(super) fn run(options: &Options, replay_aof: ReplayAof) -> anyhow::Result<bo
 }
 
 /// Replays the AOF with the server's own loader.
-fn replay(log: &AofFiles, databases: u64, replay_aof: ReplayAof) -> anyhow::Result<()> {
+fn replay(
+    log: &AofFiles,
+    databases: u64,
+    modules: &ModuleOptions,
+    replay_aof: ReplayAof,
+) -> anyhow::Result<()> {
     // With save points, a `FLUSHALL` in the AOF would empty the snapshot in the working directory.
-    let directives = [
+    let mut directives = vec![
         vec!["databases".to_owned(), databases.to_string()],
         vec!["save".to_owned(), String::new()],
     ];
+    directives.extend(modules.directives()?);
     let sources = Sources {
         file: None,
         stdin: None,

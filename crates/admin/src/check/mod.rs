@@ -102,7 +102,7 @@ fn rdb(path: &Path) -> anyhow::Result<bool> {
         }
         Ok(()) => {
             print_line(&format!(
-                "{} is intact: {bytes} bytes. A node does not load it, because it contains module data; with \
+                "{} is intact: {bytes} bytes. It contains module data, so a node needs those modules; with \
                  `module-data skip` it loads the rest.",
                 path.display()
             ))?;

@@ -83,6 +83,15 @@ impl ManagedCluster {
         self.0.hand_over(node.with_context(|| format!("{to} cannot take over"))?)
     }
 
+    /// Joins the active regions at `peer`, unless this one is active. Returns what the join still waits
+    /// for, if anything. It never replaces data.
+    ///
+    /// # Errors
+    /// If a region is not ready, or this one has keys.
+    pub fn join_regions(&self, peer: &str) -> anyhow::Result<Option<String>> {
+        super::regions::active::ensure_joined(&self.0.access, peer)
+    }
+
     /// Whether an error of this type's methods means that a node's version lacks the command.
     pub fn is_unsupported(error: &anyhow::Error) -> bool {
         crate::client::is_known(error, KnownError::Unsupported)

@@ -90,9 +90,9 @@ pub(crate) enum Command {
     Switch(regions::Switch),
     /// Make this region independent of the other one, and writable
     Unfollow,
-    /// Join another region, so that both accept writes
+    /// Join other regions, so that all accept writes
     Join(regions::active::Join),
-    /// Make two active regions independent
+    /// Leave a group of active regions, or remove a lost one
     Leave(regions::active::Leave),
 }
 

@@ -150,10 +150,7 @@ fn drill(access: &Access, options: &Options) -> anyhow::Result<bool> {
         initial_report.sentinels.iter().map(|sentinel| sentinel.address.clone()).collect();
     ensure!(!sentinels.is_empty(), "these nodes have no sentinels: no failover is possible");
     let shard_targets = shard_targets(&initial_report)?;
-    ensure!(
-        !shard_targets.iter().any(|target| is_active_region(&access, target)),
-        "slotward drill is not supported with active-active replication: its clients write to lists"
-    );
+
     let hook = options.exec.as_deref().map(slotward_config::split_words).transpose();
     let drill = Drill {
         source: source.with_addresses(&sentinels),
@@ -217,12 +214,6 @@ fn shard_targets(report: &Report) -> anyhow::Result<Vec<ShardTarget>> {
     let shard_targets: Vec<ShardTarget> = shard_targets.collect::<anyhow::Result<_>>()?;
     ensure!(!shard_targets.is_empty(), "the sentinels know no shard");
     Ok(shard_targets)
-}
-
-fn is_active_region(access: &Access, target: &ShardTarget) -> bool {
-    let info =
-        access.connect(&target.nodes[0]).and_then(|mut node| node.text(&["INFO", "regions"]));
-    info.is_ok_and(|info| info.contains("region_metadata_bytes:"))
 }
 
 /// Returns a hash tag in one of these slots, or any tag if there are none (a plain group).

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use anyhow::{Context, anyhow, bail};
 use serde_json::Value as Json;
 use slotward_client::cluster::Request;
-use slotward_commands::{Digest, digest_value};
+use slotward_commands::{Digest, DigestScope, digest_value};
 use slotward_keyspace::{EncodingLimits, Value, ValueRef};
 use slotward_rdb::{Dialect, ReadLimits, dump_for};
 use slotward_replication::Resume;
@@ -61,7 +61,11 @@ impl Stored {
         {
             return None;
         }
-        Some(digest_value(value.without_expired(time).as_ref().map_or(value, Value::as_ref), None))
+        Some(digest_value(
+            value.without_expired(time).as_ref().map_or(value, Value::as_ref),
+            None,
+            DigestScope::Exact,
+        ))
     }
 
     /// Whether the values differ only as Redis's modules change them on loading: they merge a

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use slotward_keyspace::{Db, Hash, Key, Value};
 
 use super::{WRITE_OOM, hash_command};
+use crate::active::Merge;
 use crate::arg::Arg;
 use crate::call::Call;
 use crate::command::{Arity, Command, Flags, Run};
@@ -27,7 +28,7 @@ const HSETC: Command = Command {
     since: "8.10.0",
     summary: "Creates or replaces a hash from field names followed by their values. Internal.",
     complexity: "O(N) with the number of fields.",
-    is_mergeable: true,
+    merge: Merge::Always,
     run: Run::Data(hsetc),
     script: "> HSETC k name age ann 30\nOK\n> HGETALL k\n1) name\n2) ann\n3) age\n4) 30\n\
         > HSETC k name age ann\n(error) ERR wrong number of arguments for 'hsetc' command\n",
@@ -55,7 +56,7 @@ const HIMPORT: Command = Command {
             since: "8.10.0",
             summary: "Creates or replaces a hash from a prepared fieldset and values.",
             complexity: "O(N) with the number of fields.",
-            is_mergeable: true,
+            merge: Merge::Always,
             run: Run::Data(set),
             script: "> HIMPORT PREPARE u name age\nOK\n> HIMPORT SET k u ann 30\nOK\n\
                 > HGETALL k\n1) name\n2) ann\n3) age\n4) 30\n> HIMPORT SET k u ann\n\

@@ -7,8 +7,9 @@ use slotward_json::{
 use slotward_keyspace::{Key, Value};
 
 use super::{
-    CHANGE_KEY, KEY, KEY_AND_PATH, NO_KEY, PATH, Propagation, ResolvedPath, VALUE, WRITE, apply,
-    change, change_limits, find, is_replayed, json_command, path_text, record_change, utf_8,
+    CHANGE_KEY, KEY, KEY_AND_PATH, NO_KEY, PATH, Planned, Propagation, ResolvedPath, Targets,
+    VALUE, WRITE, apply, change, change_limits, find, is_replayed, json_command, path_text,
+    record_change, utf_8,
 };
 use crate::arg::Arg;
 use crate::call::Call;
@@ -206,6 +207,7 @@ fn create(
 ) -> Result<(), CmdError> {
     let document = Document::from_packed(packed).check_size(call.settings.string_bytes_max)?;
     call.db.insert(key, Value::Json(document), None);
+    call.effects.elements.replaced(key);
     record_change(call, key, event);
     call.reply.ok();
     Ok(())
@@ -249,6 +251,8 @@ fn set(call: &mut Call<'_>) -> Result<(), CmdError> {
     }
     let plan = plan(document, &path)?;
     let propagation = Propagation::of(&path, document, call.argv);
+    let mut targets = Targets::new(&call.effects.elements);
+    targets.add_plan(document, &plan);
     match plan {
         SetPlan::NoParent => {
             call.reply.null();
@@ -256,14 +260,14 @@ fn set(call: &mut Call<'_>) -> Result<(), CmdError> {
         }
         SetPlan::Replace => {
             let new = Document::from_packed(packed).check_size(call.settings.string_bytes_max)?;
-            change(call, &key, "json.set", |document| {
+            change(call, &key, targets, "json.set", |document| {
                 *document = new;
                 Ok(())
             })?;
         }
         plan => {
             let changes = plan.changes(document, &packed, call.settings);
-            apply(call, &key, changes, "json.set")?;
+            apply(call, &key, Planned { changes, targets }, "json.set")?;
         }
     }
     propagation.record(call, 3);
@@ -288,21 +292,23 @@ fn json_merge(call: &mut Call<'_>) -> Result<(), CmdError> {
     let limits = change_limits(call.settings);
     let plan = plan(document, &path)?;
     let propagation = Propagation::of(&path, document, call.argv);
+    let mut targets = Targets::new(&call.effects.elements);
+    targets.add_merge(document, &plan, patch.root());
     match plan {
         SetPlan::NoParent => {
             call.reply.null();
             return Ok(());
         }
-        SetPlan::Replace => change(call, &key, "json.merge", |document| {
+        SetPlan::Replace => change(call, &key, targets, "json.merge", |document| {
             merge_at(document, vec![Location::ROOT], patch.root(), limits)
         })?,
-        SetPlan::ReplaceAt(locations) => change(call, &key, "json.merge", |document| {
+        SetPlan::ReplaceAt(locations) => change(call, &key, targets, "json.merge", |document| {
             merge_at(document, locations, patch.root(), limits)
         })?,
         // A new member is inserted verbatim, including its null members.
         plan @ SetPlan::Add(..) => {
             let changes = plan.changes(document, &patch.root().packed(), call.settings);
-            apply(call, &key, changes, "json.merge")?;
+            apply(call, &key, Planned { changes, targets }, "json.merge")?;
         }
     }
     propagation.record(call, 3);
@@ -322,6 +328,7 @@ fn del(call: &mut Call<'_>) -> Result<(), CmdError> {
     let mut locations = document.outermost(path.find(document)?);
     if path.is_root() {
         call.db.remove(&key);
+        call.effects.elements.deleted(&key);
         record_change(call, &key, "json.del");
     } else {
         let propagation = Propagation::of(&path, document, call.argv);
@@ -329,8 +336,12 @@ fn del(call: &mut Call<'_>) -> Result<(), CmdError> {
         locations.retain(|location| !location.is_root());
         // Deletion cannot grow the document, so no size limit is needed.
         let mut changes = Changes::default();
-        locations.iter().for_each(|location| changes.remove(document, *location));
-        apply(call, &key, changes, "json.del")?;
+        let mut targets = Targets::new(&call.effects.elements);
+        for location in &locations {
+            changes.remove(document, *location);
+            targets.add(document, *location);
+        }
+        apply(call, &key, Planned { changes, targets }, "json.del")?;
         propagation.record(call, 3);
     }
     call.reply.integer(locations.len() as i64);
@@ -341,6 +352,7 @@ fn clear(call: &mut Call<'_>) -> Result<(), CmdError> {
     let mut target = ResolvedPath::at(call, 2)?;
     let document = find(&mut call.db, &target.key)?.ok_or(NO_KEY)?;
     let mut changes = Changes::default();
+    let mut targets = Targets::new(&call.effects.elements);
     let mut cleared = 0;
     for location in document.outermost(std::mem::take(&mut target.locations)) {
         match document.at(location).get() {
@@ -355,9 +367,10 @@ fn clear(call: &mut Call<'_>) -> Result<(), CmdError> {
             }
             _ => continue,
         }
+        targets.add(document, location);
         cleared += 1;
     }
-    target.apply(call, changes, "json.clear")?;
+    target.apply(call, Planned { changes, targets }, "json.clear")?;
     call.reply.integer(cleared);
     Ok(())
 }

@@ -9,8 +9,8 @@ use slotward_keyspace::{Key, Value};
 
 use super::document::{NOT_AT_ROOT, SetPlan, is_root, plan};
 use super::{
-    change_error, change_limits, find, is_replayed, parse_value, propagate_document, record_change,
-    utf_8,
+    Targets, change_error, change_limits, find, is_replayed, parse_value, propagate_document,
+    record_change, utf_8,
 };
 use crate::call::Call;
 use crate::error::CmdError;
@@ -34,7 +34,7 @@ pub(super) fn mset(call: &mut Call<'_>) -> Result<(), CmdError> {
     let changed = if is_infallible {
         apply_in_place(call, &mut updates)?
     } else {
-        apply_to_copies(call, &mut updates)?
+        apply_to_copies(call, &mut updates).inspect_err(|_| call.effects.elements.discard())?
     };
     changed.iter().for_each(|key| record_change(call, key, "json.mset"));
     if let Some(paths) =
@@ -96,6 +96,7 @@ fn apply_in_place<'a>(
     for Update { key, path, value, .. } in updates {
         if path.is_root() {
             store(call, key, std::mem::take(value))?;
+            call.effects.elements.replaced(key);
         } else {
             let document = find(&mut call.db, key)?.expect("a non-root path has a document");
             // An earlier update may have removed the target.
@@ -104,7 +105,11 @@ fn apply_in_place<'a>(
             if changes.is_empty() {
                 continue;
             }
-            changes.apply(call.db.json_mut(key)?.expect("the document exists"))?;
+            let mut targets = Targets::new(&call.effects.elements);
+            targets.add_plan(document, &plan);
+            let document = call.db.json_mut(key)?.expect("the document exists");
+            changes.apply(document)?;
+            targets.report(document, key, &mut call.effects.elements);
         }
         changed.push(*key);
     }
@@ -125,6 +130,7 @@ fn apply_to_copies<'a>(
                 key.bytes,
                 std::mem::take(value).check_size(call.settings.string_bytes_max)?,
             );
+            call.effects.elements.replaced(key);
             changed.push(*key);
             continue;
         }
@@ -137,7 +143,10 @@ fn apply_to_copies<'a>(
         let changes = plan.changes(copy, &value.root().packed(), call.settings);
         if !changes.is_empty() {
             let bytes = copy.heap_bytes();
+            let mut targets = Targets::new(&call.effects.elements);
+            targets.add_plan(copy, &plan);
             changes.apply(copy).map_err(|error| change_error(error, call.settings))?;
+            targets.report(copy, key, &mut call.effects.elements);
             growth += copy.heap_bytes().saturating_sub(bytes);
             call.settings.memory_limit.check(growth)?;
             changed.push(*key);

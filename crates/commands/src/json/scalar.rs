@@ -91,17 +91,28 @@ fn calculate(
     let target = ResolvedPath::at(call, 2)?;
     // Redis parses the operand only once a number matches.
     let mut parsed = None;
-    let (results, changes) = target.map_matches(call, |document, location, value, changes| {
-        let ValueRef::Number(old) = value.get() else { return Ok(None) };
-        let operand = match parsed {
-            Some(operand) => operand,
-            None => *parsed.insert(number(operand)?),
-        };
-        let new = old.apply(operation, operand)?;
-        changes.replace_number(document, location, new);
-        Ok(Some(new))
-    })?;
-    let is_changed = !changes.is_empty();
+    let (results, mut changes) =
+        target.map_matches(call, |document, location, value, changes| {
+            let ValueRef::Number(old) = value.get() else { return Ok(None) };
+            let operand = match parsed {
+                Some(operand) => operand,
+                None => *parsed.insert(number(operand)?),
+            };
+            let new = old.apply(operation, operand)?;
+            changes.replace_number(document, location, new);
+            Ok(Some(new))
+        })?;
+    if operation == Operation::Add
+        && call.effects.elements.are_tracked()
+        && let Some(document) = call.db.json(&target.key)?
+    {
+        for (location, _) in
+            target.locations.iter().zip(&results).filter(|(_, result)| result.is_some())
+        {
+            changes.targets.mark_incremented(document, *location);
+        }
+    }
+    let is_changed = results.iter().any(Option::is_some);
     apply(call, &target.key, changes, event)?;
     if operation == Operation::Power && is_changed {
         propagate_result(call, &target, &results);

@@ -109,6 +109,7 @@ impl MoveOptions {
         let limits = &call.settings.limits;
         let count = self.count.min(len);
         let list = call.db.list_mut(&source)?.ok_or(CmdError::NoSuchKey)?;
+        call.effects.elements.popped(&source, len, self.from, count);
         let mut moved: Vec<Vec<u8>> =
             std::iter::from_fn(|| list.pop_with(self.from, |item| item.to_vec()))
                 .take(count)
@@ -124,6 +125,7 @@ impl MoveOptions {
         }
         // Push before deleting an emptied source, since both may be the same key.
         let list = call.db.list_or_new(&target)?;
+        call.effects.elements.pushed(&target, list.len(), self.to, count);
         match self.to {
             End::Front => moved.iter().rev().for_each(|item| list.push(End::Front, item, limits)),
             End::Back => moved.iter().for_each(|item| list.push(End::Back, item, limits)),
@@ -131,6 +133,7 @@ impl MoveOptions {
         call.notify(EventClass::LIST, push_event(self.to), target.bytes);
         call.notify(EventClass::LIST, pop_event(self.from), source.bytes);
         if call.db.remove_if_empty(&source) {
+            call.effects.elements.emptied(&source);
             call.notify(EventClass::GENERIC, "del", source.bytes);
         }
         call.effects.add_changes(count as u64);

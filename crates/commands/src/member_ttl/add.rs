@@ -148,6 +148,12 @@ impl Family {
         }
         request.insert(call, &key)?;
         request.propagate(call, name);
+        call.effects.elements.assigned_with_ttl(
+            &key,
+            self.element,
+            request.members.iter().copied(),
+            request.expires_at,
+        );
         call.effects.add_changes(request.members.len() as u64);
         call.notify(self.class, event, key.bytes);
         if request.expires_at.is_some() {

@@ -1,6 +1,7 @@
 //! The table entries for sets and sorted sets.
 
 use super::{CONDITION, EXPIRY_ARGS, MEMBERS, SET, ZSET};
+use crate::active::Merge;
 use crate::arg::Arg;
 use crate::command::{Arity, Command, Flags, Group, Run};
 use crate::expire::Unit;
@@ -47,6 +48,7 @@ const fn getter(name: &'static str, group: Group) -> Command {
 const fn setter(name: &'static str, group: Group) -> Command {
     Command {
         arity: Arity::AtLeast(6),
+        merge: Merge::SinceV2,
         flags: WRITE.union(Flags::SETS_MEMBER_TTLS),
         keys: const { &[KeySpec::at(1, Access::CHANGE)] },
         ..getter(name, group)

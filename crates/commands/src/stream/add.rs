@@ -1,13 +1,15 @@
 //! `XADD`, `XTRIM`, `XSETID`.
 
-use slotward_keyspace::{ExpiryPolicy, RefPolicy, StreamId, Trim, TrimThreshold};
+use slotward_keyspace::{ExpiryPolicy, Key, RefPolicy, Stream, StreamId, Trim, TrimThreshold};
 
+use super::active::{open_groups, own_id, queue_if_late};
 use super::idempotent::IdmpOption;
 use super::ids::{self, NewId};
 use super::range::{id_text, reply_id};
 use crate::call::Call;
 use crate::effects::EventClass;
 use crate::error::CmdError;
+use crate::{Changes, Merge};
 
 /// Default `LIMIT` of an approximate trim, in blocks.
 const LIMIT_BLOCKS: u64 = 100;
@@ -17,6 +19,8 @@ const LIMIT_UNBOUNDED: u64 = 10_000;
 
 const IDMP_NEEDS_AUTO_ID: CmdError =
     CmdError::text("ERR syntax error, IDMP/IDMPAUTO can be used only with auto-generated IDs");
+const EXHAUSTED: CmdError =
+    CmdError::text("ERR The stream has exhausted the last possible ID, unable to add more items");
 const CONFLICTING_TRIM: CmdError = CmdError::text(
     "ERR syntax error, MAXLEN and MINID options at the same time are not compatible",
 );
@@ -30,6 +34,8 @@ struct Options<'a> {
     threshold_index: usize,
     references: Option<RefPolicy>,
     no_mkstream: bool,
+    /// `INSERT`, which only a merge from another region logs: the ID need not be the highest.
+    inserts: bool,
     /// Index of the first non-option argument.
     end: usize,
     /// The ID at `end`. It is parsed before the options are validated.
@@ -61,6 +67,11 @@ impl<'a> Options<'a> {
                 index += 1;
             } else if is_xadd && call.is_keyword(index, "NOMKSTREAM") {
                 options.no_mkstream = true;
+            } else if is_xadd
+                && call.db.policy() == ExpiryPolicy::Ignore
+                && call.is_keyword(index, "INSERT")
+            {
+                options.inserts = true;
             } else if let (None, Some(references)) = (options.references, references(call, index)) {
                 options.references = Some(references);
             } else if is_xadd && let Some(idmp) = IdmpOption::parse(call, index)? {
@@ -146,17 +157,44 @@ impl<'a> Options<'a> {
 
     /// Returns the number of entries removed. If that depends on block boundaries, which may differ
     /// on a replica, also returns an equivalent exact trim.
-    fn apply_trim(&self, stream: &mut slotward_keyspace::Stream) -> (u64, Option<TrimThreshold>) {
+    fn apply_trim(
+        &self,
+        stream: &mut Stream,
+        key: &Key<'_>,
+        changes: &mut Changes,
+    ) -> (u64, Option<TrimThreshold>) {
         let Some(trim) = &self.trim else { return (0, None) };
         match (self.references.unwrap_or_default(), trim.to) {
-            (RefPolicy::Acked, to)
-                if trim.approximate || matches!(to, TrimThreshold::Length(_)) =>
-            {
-                let (removed, last) = stream.trim_acknowledged(trim);
-                (removed, Some(last.next().map_or(TrimThreshold::Length(0), TrimThreshold::Id)))
+            (RefPolicy::Acked, to) => {
+                let mut last = StreamId::MIN;
+                let removed = stream.trim_acknowledged(trim, &mut |id| {
+                    last = id;
+                    changes.entry_removed(key, id);
+                });
+                let is_exact = !trim.approximate && matches!(to, TrimThreshold::Id(_));
+                (
+                    removed,
+                    (!is_exact)
+                        .then(|| last.next().map_or(TrimThreshold::Length(0), TrimThreshold::Id)),
+                )
             }
             (references, _) => {
+                let candidates =
+                    if changes.are_tracked() { trim_candidates(trim, stream) } else { Vec::new() };
+                let mut referenced = Vec::new();
+                for id in candidates.iter().filter(|_| references == RefPolicy::Remove) {
+                    referenced.extend(open_groups(stream, *id).map(|group| (*id, group.to_vec())));
+                }
                 let removed = stream.trim(trim, references);
+                for (id, group) in
+                    referenced.iter().take_while(|(id, _)| !stream.log().contains(*id))
+                {
+                    changes.acknowledged(key, group, *id);
+                }
+                candidates
+                    .into_iter()
+                    .take(removed as usize)
+                    .for_each(|id| changes.entry_removed(key, id));
                 (removed, trim.approximate.then(|| equivalent_exact_trim(trim, stream.log())))
             }
         }
@@ -189,6 +227,17 @@ impl<'a> Options<'a> {
     }
 }
 
+/// The first entries of a stream, as far as a trim may reach.
+fn trim_candidates(trim: &Trim, stream: &Stream) -> Vec<StreamId> {
+    let log = stream.log();
+    let limit = if trim.limit == 0 { usize::MAX } else { trim.limit as usize };
+    let ids = log.range(StreamId::MIN, StreamId::MAX).map(|entry| entry.id).take(limit);
+    match trim.to {
+        TrimThreshold::Length(max) => ids.take(log.len().saturating_sub(max) as usize).collect(),
+        TrimThreshold::Id(min) => ids.take_while(|id| *id < min).collect(),
+    }
+}
+
 /// Parses `KEEPREF`, `DELREF` or `ACKED` at `index`.
 pub(super) fn references(call: &Call<'_>, index: usize) -> Option<RefPolicy> {
     [("KEEPREF", RefPolicy::Keep), ("DELREF", RefPolicy::Remove), ("ACKED", RefPolicy::Acked)]
@@ -206,6 +255,9 @@ pub(super) fn xadd(call: &mut Call<'_>) -> Result<(), CmdError> {
     }
     if new == NewId::Explicit(StreamId::MIN) {
         return Err(CmdError::text("ERR The ID specified in XADD must be greater than 0-0"));
+    }
+    if new != NewId::Auto {
+        call.effects.elements.check(Merge::Never, || "XADD with an explicit ID".to_owned())?;
     }
     let iid = options.idmp.as_ref().map(|idmp| (idmp, idmp.iid(&fields)));
     if let Some((idmp, iid)) = &iid {
@@ -230,18 +282,31 @@ pub(super) fn xadd(call: &mut Call<'_>) -> Result<(), CmdError> {
         None => StreamId::MIN,
         Some(stream) => stream.log().last_id(),
     };
-    let id = next_id(new, last_id, now_ms)?;
+    let id = match (new, call.effects.elements.region()) {
+        (NewId::Explicit(id), _)
+            if options.inserts
+                && call.db.stream(&key)?.is_some_and(|it| !it.log().contains(id)) =>
+        {
+            id
+        }
+        (_, Some(region)) => own_id(next_id(new, last_id, now_ms)?, region).ok_or(EXHAUSTED)?,
+        (_, None) => next_id(new, last_id, now_ms)?,
+    };
     let limits = &call.settings.limits;
     let is_new = last_id == StreamId::MIN && !call.db.exists(&key);
     let stream = call.db.stream_or_new(&key)?;
-    if stream.log_mut().append(id, &fields, limits).is_err() {
+    if stream.log_mut().insert(id, &fields, limits).is_err() {
         call.db.mark_unchanged();
         if is_new {
             call.db.remove(&key);
         }
         return Err(CmdError::text("ERR Elements are too large to be stored"));
     }
-    let (trimmed, exact_trim) = options.apply_trim(stream);
+    if is_new {
+        call.effects.elements.stream_created(&key);
+    }
+    call.effects.elements.entry_added(&key, id);
+    let (trimmed, exact_trim) = options.apply_trim(stream, &key, &mut call.effects.elements);
     reply_id(call.reply, id);
     call.effects.add_changes(1);
     call.notify(EventClass::STREAM, "xadd", key.bytes);
@@ -250,6 +315,12 @@ pub(super) fn xadd(call: &mut Call<'_>) -> Result<(), CmdError> {
     }
     let is_explicit = matches!(new, NewId::Explicit(_));
     options.propagate(call, (!is_explicit).then_some(id), exact_trim);
+    let now = call.now();
+    if call.effects.elements.are_tracked()
+        && let Some(stream) = call.db.stream_mut(&key)?
+    {
+        queue_if_late(stream, key.bytes, id, now, call.effects);
+    }
     match &iid {
         Some((idmp, iid)) => idmp.record(call, iid, id),
         None => Ok(()),
@@ -260,10 +331,8 @@ fn next_id(new: NewId, last: StreamId, now_ms: u64) -> Result<StreamId, CmdError
     const ID_TOO_SMALL: CmdError = CmdError::text(
         "ERR The ID specified in XADD is equal or smaller than the target stream top item",
     );
-    let exhausted = CmdError::text(
-        "ERR The stream has exhausted the last possible ID, unable to add more items",
-    );
-    let successor = last.next().ok_or(exhausted)?;
+
+    let successor = last.next().ok_or(EXHAUSTED)?;
     let id = match new {
         NewId::Auto if now_ms > last.ms => StreamId::new(now_ms, 0),
         NewId::Auto => successor,
@@ -290,7 +359,7 @@ pub(super) fn xtrim(call: &mut Call<'_>) -> Result<(), CmdError> {
         call.reply.integer(0);
         return Ok(());
     };
-    let (trimmed, exact_trim) = options.apply_trim(stream);
+    let (trimmed, exact_trim) = options.apply_trim(stream, &key, &mut call.effects.elements);
     call.reply.integer(trimmed as i64);
     if trimmed == 0 {
         call.db.mark_unchanged();

@@ -2,10 +2,12 @@
 
 use std::ops::Range;
 
-use slotward_keyspace::{RefPolicy, Stream, StreamId};
+use slotward_keyspace::{Key, RefPolicy, Stream, StreamId};
 
+use super::active::report_references;
 use super::add::references;
 use crate::call::Call;
+use crate::changes::Changes;
 use crate::effects::EventClass;
 use crate::error::CmdError;
 
@@ -22,7 +24,11 @@ pub(super) fn xdel(call: &mut Call<'_>) -> Result<(), CmdError> {
     }
     let ids = call.stream_ids(2..call.argv.len())?;
     let stream = call.db.stream_mut(&key)?.ok_or(CmdError::NoSuchKey)?;
-    let removed = ids.iter().filter(|id| stream.remove(**id, RefPolicy::Keep)).count();
+    let removed = ids
+        .iter()
+        .filter(|id| stream.remove(**id, RefPolicy::Keep))
+        .inspect(|id| call.effects.elements.entry_removed(&key, **id))
+        .count();
     if removed == 0 {
         call.db.mark_unchanged();
     } else {
@@ -42,8 +48,10 @@ pub(super) fn xack(call: &mut Call<'_>) -> Result<(), CmdError> {
     }
     let ids = call.stream_ids(3..call.argv.len())?;
     let stream = call.db.stream_mut(&key)?.ok_or(CmdError::NoSuchKey)?;
-    let acknowledged = stream
-        .with_group(group, |_, group| ids.iter().filter(|id| group.acknowledge(**id)).count());
+    let acknowledged = stream.with_group(group, |_, state| {
+        let acknowledged = ids.iter().filter(|id| state.acknowledge(**id));
+        acknowledged.inspect(|id| call.effects.elements.acknowledged(&key, group, **id)).count()
+    });
     // As in Redis, PEL changes do not trigger `WATCH`.
     call.db.mark_unchanged();
     let acknowledged = acknowledged.unwrap_or(0);
@@ -73,10 +81,20 @@ fn parse_ids(call: &Call<'_>, mut index: usize) -> Result<(RefPolicy, Range<usiz
 }
 
 /// Removes an entry, if its references allow it.
-fn remove(stream: &mut Stream, id: StreamId, references: RefPolicy) -> i64 {
+fn remove(
+    stream: &mut Stream,
+    key: &Key<'_>,
+    id: StreamId,
+    references: RefPolicy,
+    changes: &mut Changes,
+) -> i64 {
+    if references == RefPolicy::Remove {
+        report_references(stream, key, id, changes);
+    }
     if references == RefPolicy::Acked && stream.is_referenced(id) {
         REFERENCED
     } else if stream.remove(id, references) {
+        changes.entry_removed(key, id);
         DELETED
     } else {
         NOT_FOUND
@@ -107,7 +125,10 @@ pub(super) fn xdelex(call: &mut Call<'_>) -> Result<(), CmdError> {
     };
     let len_before = stream.log().len();
     let pending = pending_count(stream);
-    let outcomes: Vec<i64> = ids.iter().map(|id| remove(stream, *id, references)).collect();
+    let outcomes: Vec<i64> = ids
+        .iter()
+        .map(|id| remove(stream, &key, *id, references, &mut call.effects.elements))
+        .collect();
     let removed = len_before - stream.log().len();
     let pending_removed = pending - pending_count(stream);
     if removed == 0 && pending_removed == 0 {
@@ -145,8 +166,10 @@ pub(super) fn xackdel(call: &mut Call<'_>) -> Result<(), CmdError> {
             continue;
         }
         acknowledged += 1;
+        call.effects.elements.acknowledged(&key, group, id);
         // An acknowledged entry counts as deleted even if it was deleted earlier.
-        outcomes.push(remove(stream, id, references).max(DELETED));
+        outcomes
+            .push(remove(stream, &key, id, references, &mut call.effects.elements).max(DELETED));
     }
     let removed = len_before - stream.log().len();
     if removed == 0 {

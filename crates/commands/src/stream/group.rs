@@ -2,8 +2,8 @@
 
 use slotward_keyspace::{ExpiryPolicy, Key, Stream, StreamGroup, StreamId};
 
-use super::group_not_found;
 use super::ids::{parse, parse_bound};
+use super::{LATE_CONSUMER, group_not_found};
 use crate::call::Call;
 use crate::effects::EventClass;
 use crate::error::CmdError;
@@ -71,6 +71,10 @@ pub(super) fn xgroup_create(call: &mut Call<'_>) -> Result<(), CmdError> {
     if stream.is_some_and(|stream| stream.group(name).is_some()) {
         return Err(CmdError::text("BUSYGROUP Consumer Group name already exists"));
     }
+    if stream.is_none() {
+        call.effects.elements.stream_created(&key);
+    }
+    call.effects.elements.group_set(&key, name);
     let is_replayed = call.db.policy() == ExpiryPolicy::Ignore;
     let stream = call.db.stream_or_new(&key)?;
     let clamped_entries_read = clamped_entries_read(entries_read, stream, is_replayed);
@@ -133,9 +137,27 @@ pub(super) fn xgroup_setid(call: &mut Call<'_>) -> Result<(), CmdError> {
         call.db.mark_unchanged();
     }
     changed?;
+    call.effects.elements.group_set(&key, name);
     record_change(call, "xgroup-setid", &key);
     propagate_entries_read(call, entries_read, clamped_entries_read);
+    if !is_replayed {
+        forget_late_entries(call, &key)?;
+    }
     call.reply.ok();
+    Ok(())
+}
+
+/// After `XGROUP SETID`, the ID alone says what is left to deliver.
+fn forget_late_entries(call: &mut Call<'_>, key: &Key<'_>) -> Result<(), CmdError> {
+    let name = call.arg(3);
+    let removed =
+        stream(call, key, true)?.with_group(name, |_, group| group.remove_consumer(LATE_CONSUMER));
+    if removed.flatten().is_some() {
+        if call.effects.rewritten().is_none() {
+            call.effects.propagate([&b"XGROUP"[..]].into_iter().chain(call.argv.iter().skip(1)));
+        }
+        call.effects.propagate([&b"XGROUP"[..], b"DELCONSUMER", key.bytes, name, LATE_CONSUMER]);
+    }
     Ok(())
 }
 
@@ -144,6 +166,7 @@ pub(super) fn xgroup_destroy(call: &mut Call<'_>) -> Result<(), CmdError> {
     let name = call.arg(3);
     let removed = stream(call, &key, false)?.remove_group(name);
     if removed {
+        call.effects.elements.group_destroyed(&key, name);
         record_change(call, "xgroup-destroy", &key);
     } else {
         call.db.mark_unchanged();
@@ -173,6 +196,18 @@ pub(super) fn xgroup_delconsumer(call: &mut Call<'_>) -> Result<(), CmdError> {
     let key = call.key(2);
     let name = call.arg(3);
     let consumer = call.arg(4);
+    let owner = call.db.stream(&key)?.and_then(|stream| stream.group(name)?.consumer(consumer));
+    if let Some(owner) = owner.filter(|_| call.effects.elements.are_tracked()) {
+        // Scripts that delete idle consumers must not discard undelivered entries.
+        if consumer == LATE_CONSUMER && owner.pending_count() > 0 {
+            return Err(CmdError::text(
+                "ERR The consumer slotward:late holds entries that the group has yet to deliver",
+            ));
+        }
+        owner
+            .pending_from(StreamId::MIN)
+            .for_each(|id| call.effects.elements.acknowledged(&key, name, id));
+    }
     let stream = stream(call, &key, true)?;
     let pending = stream.with_group(name, |_, group| group.remove_consumer(consumer)).flatten();
     if pending.is_some() {

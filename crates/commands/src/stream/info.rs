@@ -154,7 +154,8 @@ fn reply_consumer(reply: &mut Reply, group: &StreamGroup, consumer: &StreamConsu
 fn reply_progress(reply: &mut Reply, stream: &Stream, group: &StreamGroup) {
     id(reply, "last-delivered-id", group.last_id);
     number_or_null(reply, "entries-read", group.entries_read.map(|read| read as i64));
-    number_or_null(reply, "lag", stream.lag(group));
+    let late = group.consumer(super::LATE_CONSUMER).map_or(0, StreamConsumer::pending_count);
+    number_or_null(reply, "lag", stream.lag(group).map(|lag| lag.saturating_add(late as i64)));
 }
 
 pub(super) fn xinfo_groups(call: &mut Call<'_>) -> Result<(), CmdError> {

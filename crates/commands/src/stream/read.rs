@@ -2,15 +2,18 @@
 
 use std::collections::BTreeSet;
 
-use slotward_keyspace::{Key, Kind, Stream, StreamGroup, StreamId, StreamLog, WakeMask};
+use slotward_keyspace::{
+    Key, Kind, Stream, StreamEntry, StreamGroup, StreamId, StreamLog, WakeMask,
+};
 use slotward_resp::{Deferred, Protocol, Reply};
 use slotward_types::UnixMillis;
 
 use super::claim::{GroupChanges, check_name_copies, touch_consumer};
-use super::no_such_key_or_group;
 use super::range::{id_text, reply_entry, reply_fields, reply_id};
+use super::{LATE_CONSUMER, is_late, no_such_key_or_group};
 use crate::blocking::WaitFor;
 use crate::call::Call;
+use crate::changes::Changes;
 use crate::effects::EventClass;
 use crate::error::CmdError;
 
@@ -421,6 +424,8 @@ fn read_one(
         no_ack: options.no_ack,
         claim_idle_ms: options.claim_idle_ms,
         max: options.stream_limit(),
+        key,
+        elements: &mut call.effects.elements,
         budget,
         changes: GroupChanges::new(key.bytes, reader.group),
     };
@@ -437,6 +442,7 @@ fn read_one(
         let count = &mut 0;
         if after == UNDELIVERED {
             delivery.claim(reply, log, group, count);
+            delivery.deliver_late(reply, log, group, count);
             delivery.deliver_new(reply, log, group, count);
         } else {
             delivery.redeliver(reply, log, group, after, count);
@@ -453,10 +459,10 @@ fn read_one(
     // As in Redis, PEL changes do not trigger `WATCH`.
     call.db.mark_unchanged();
     let (is_new, has_entries) = outcome.expect("the group exists");
+    delivery.changes.propagate(call.effects);
     if is_new {
         call.notify(EventClass::STREAM, "xgroup-createconsumer", key.bytes);
     }
-    delivery.changes.propagate(call.effects);
     Ok(has_entries)
 }
 
@@ -469,6 +475,8 @@ struct Delivery<'a, 'b> {
     max: usize,
     budget: &'b mut Budget,
     changes: GroupChanges<'a>,
+    key: &'b Key<'a>,
+    elements: &'b mut Changes,
 }
 
 impl Delivery<'_, '_> {
@@ -497,7 +505,8 @@ impl Delivery<'_, '_> {
         for id in claimable {
             let entry = log.get(id).expect("the entry exists");
             let pending = *group.pending(id).expect("claimable entries are pending");
-            let idle_ms = self.now.0.saturating_sub(pending.delivered_at.0).max(0);
+            let since = if is_late(group, id) { self.now } else { pending.delivered_at };
+            let idle_ms = self.now.0.saturating_sub(since.0).max(0);
             let write_entry = |reply: &mut Reply| {
                 reply.array(4);
                 reply_fields(reply, &entry);
@@ -512,6 +521,53 @@ impl Delivery<'_, '_> {
         }
     }
 
+    /// Returns whether the entry fits the budget.
+    fn write_first_delivery(&mut self, reply: &mut Reply, entry: &StreamEntry<'_>) -> bool {
+        let with_claim = self.claim_idle_ms.is_some();
+        let is_written = self.budget.write(reply, |reply| {
+            if !with_claim {
+                return reply_entry(reply, entry);
+            }
+            reply.array(4);
+            reply_fields(reply, entry);
+            reply.integer(0);
+            reply.integer(0);
+        });
+        if is_written && self.no_ack {
+            self.elements.acknowledged(self.key, self.reader.group, entry.id);
+        }
+        is_written
+    }
+
+    /// Delivers the entries of [`LATE_CONSUMER`].
+    fn deliver_late(
+        &mut self,
+        reply: &mut Reply,
+        log: &StreamLog,
+        group: &mut StreamGroup,
+        count: &mut usize,
+    ) {
+        while *count < self.max
+            && self.reader.consumer != LATE_CONSUMER
+            && let Some(id) = group
+                .consumer(LATE_CONSUMER)
+                .and_then(|late| late.pending_from(StreamId::MIN).next())
+        {
+            // A group that was moved back comes to the entry anyway.
+            let entry = log.get(id).filter(|_| id <= group.last_id);
+            if entry.is_some_and(|entry| !self.write_first_delivery(reply, &entry)) {
+                return;
+            }
+            *count += usize::from(entry.is_some());
+            if entry.is_some() && !self.no_ack {
+                self.assign(group, id, 1);
+            } else {
+                group.acknowledge(id);
+                self.changes.record_ack(id);
+            }
+        }
+    }
+
     /// Delivers entries that the group has not yet read.
     fn deliver_new(
         &mut self,
@@ -520,20 +576,10 @@ impl Delivery<'_, '_> {
         group: &mut StreamGroup,
         count: &mut usize,
     ) {
-        let with_claim = self.claim_idle_ms.is_some();
         let old_count = *count;
         let start = group.last_id.next().unwrap_or(StreamId::MAX);
         for entry in log.range(start, StreamId::MAX).take(self.max - old_count) {
-            let written = self.budget.write(reply, |reply| {
-                if !with_claim {
-                    return reply_entry(reply, &entry);
-                }
-                reply.array(4);
-                reply_fields(reply, &entry);
-                reply.integer(0);
-                reply.integer(0);
-            });
-            if !written {
+            if !self.write_first_delivery(reply, &entry) {
                 break;
             }
             group.entries_read = match group.entries_read {

@@ -1,6 +1,7 @@
 //! Command table for streams.
 
 use super::{add, claim, delete, group, idempotent, info, nack, pending, range, read};
+use crate::active::Merge;
 use crate::arg::Arg;
 use crate::call::Call;
 use crate::command::{Arity, Command, Flags, Group, Run};
@@ -50,7 +51,15 @@ const fn stream_command(
     flags: Flags,
     run: fn(&mut Call<'_>) -> Result<(), CmdError>,
 ) -> Command {
-    Command { name, arity, flags, group: Group::Stream, run: Run::Data(run), ..Command::BLANK }
+    Command {
+        name,
+        arity,
+        flags,
+        merge: Merge::SinceV2,
+        group: Group::Stream,
+        run: Run::Data(run),
+        ..Command::BLANK
+    }
 }
 
 /// Commands on stream entries.
@@ -162,6 +171,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         history: &[("7.0.0", "`ENTRIESADDED`, `MAXDELETEDID`.")],
         script: "> XADD s 1 f a\n1-0\n> XSETID s 9\nOK\n> XADD s 8 f b\n(error) ERR The ID \
             specified in XADD is equal or smaller than the target stream top item\n",
+        merge: Merge::Never,
         ..stream_command("xsetid", Arity::AtLeast(3), WRITE_OOM_FAST, add::xsetid)
     },
     Command {

@@ -5,6 +5,7 @@ use slotward_keyspace::{Key, Str};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{READ_FAST, string_command};
+use crate::active::Merge;
 use crate::arg::Arg;
 use crate::call::Call;
 use crate::command::{Arity, Command, Flags, Run};
@@ -30,7 +31,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         since: "8.4.0",
         summary: "Removes the key, optionally only if its value or digest passes a comparison.",
         complexity: "O(1) for a value, O(N) with the length of the string for a digest.",
-        is_mergeable: true,
+        merge: Merge::Always,
         run: Run::Data(delex),
         script: "> SET k v\nOK\n> DELEX k IFEQ w\n0\n> DELEX k IFNE w\n1\n> DELEX k IFNE w\n0\n\
             > SET k \"Hello world\"\nOK\n> DELEX k IFDEQ b6acb9d84a38ff75\n0\n\
@@ -46,7 +47,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         args: &[Arg::key("key"), Arg::string("value")],
         since: "9.0.0",
         summary: "Removes the key if its value equals the given string (from Valkey).",
-        is_mergeable: true,
+        merge: Merge::Always,
         run: Run::Data(delifeq),
         script: "> SET k v\nOK\n> DELIFEQ k w\n0\n> DELIFEQ k v\n1\n> DELIFEQ k v\n0\n",
         ..string_command("delifeq", Arity::Exactly(3), WRITE_FAST)

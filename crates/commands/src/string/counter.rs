@@ -7,6 +7,7 @@ use slotward_types::UnixMillis;
 
 use super::options::Expiry;
 use super::{EXPIRY_OPTIONS, WRITE_OOM_FAST, string_command};
+use crate::active::Merge;
 use crate::arg::Arg;
 use crate::call::Call;
 use crate::command::{Arity, Command, Run};
@@ -44,7 +45,7 @@ pub(crate) const COMMANDS: &[Command] = &[Command {
     ],
     since: "8.8.0",
     summary: "Increments the number at the key within bounds, and optionally sets its TTL.",
-    is_mergeable: true,
+    merge: Merge::Always,
     run: Run::Data(increx),
     script: "> INCREX n\n1) 1\n2) 1\n> INCREX n BYINT 5 UBOUND 4\n1) 1\n2) 0\n\
         > INCREX n BYINT 5 UBOUND 4 SATURATE\n1) 4\n2) 3\n> INCREX n EX 100 ENX\n1) 5\n2) 1\n\

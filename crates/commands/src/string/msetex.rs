@@ -4,6 +4,7 @@ use slotward_keyspace::Key;
 
 use super::options::{CommandKind, Condition, Options};
 use super::{EXPIRY_OPTIONS, KEY_VALUE, WRITE_OOM, string_command};
+use crate::active::Merge;
 use crate::arg::Arg;
 use crate::call::Call;
 use crate::command::{Arity, Command, Run};
@@ -38,7 +39,7 @@ pub(crate) const COMMANDS: &[Command] = &[Command {
     summary: "Sets several keys to strings with a shared TTL, optionally only if all or none exist.",
     complexity: "O(N) with the number of keys.",
     tips: &["request_policy:multi_shard", "response_policy:all_succeeded"],
-    is_mergeable: true,
+    merge: Merge::Always,
     run: Run::Data(msetex),
     script: "> MSETEX 2 {k}a 1 {k}b 2 NX EX 100\n1\n> TTL {k}b\n100\n> MSETEX 2 {k}b 3 {k}c 4 NX\n0\n\
         > MSETEX 2 {k}b 3 {k}c 4 XX\n0\n> MSETEX 1 {k}b 3 XX KEEPTTL\n1\n> TTL {k}b\n100\n\

@@ -4,6 +4,7 @@ use slotward_keyspace::{End, Kind};
 
 use super::pop::{parse_pop_many, pop_first_non_empty, pop_members};
 use super::{KEYS, NUMKEYS, WHERE, zset_command};
+use crate::active::Merge;
 use crate::arg::Arg;
 use crate::call::Call;
 use crate::command::{Arity, Command, Flags, Run};
@@ -23,7 +24,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         summary: "Pops the lowest-scoring member of the first non-empty sorted set, blocking while all are empty.",
         complexity: "O(log(N)) with the number of members.",
         history: TIMEOUT_HISTORY,
-        is_mergeable: true,
+        merge: Merge::Always,
         run: Run::Data(bzpopmin),
         script: "> ZADD {z}2 1.5 a 2 b\n2\n> BZPOPMIN {z}1 {z}2 0\n1) {z}2\n2) a\n3) 1.5\n\
             > BZPOPMIN {z}1 0.1\n(nil)\n> BZPOPMIN {z}1 -1\n(error) ERR timeout is negative\n\
@@ -37,7 +38,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         summary: "Pops the highest-scoring member of the first non-empty sorted set, blocking while all are empty.",
         complexity: "O(log(N)) with the number of members.",
         history: TIMEOUT_HISTORY,
-        is_mergeable: true,
+        merge: Merge::Always,
         run: Run::Data(bzpopmax),
         script: "> ZADD z 1 a 2 b\n2\n> BZPOPMAX z 0\n1) z\n2) b\n3) 2\n> SET s x\nOK\n> BZPOPMAX s 0\n\
             (error) WRONGTYPE Operation against a key holding the wrong kind of value\n",
@@ -55,7 +56,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         since: "7.0.0",
         summary: "Pops members from the first non-empty sorted set, blocking while all are empty.",
         complexity: "O(K)+O(M*log(N)) with K keys and N members of which M are popped.",
-        is_mergeable: true,
+        merge: Merge::Always,
         run: Run::Data(bzmpop),
         script: "> ZADD {z}2 1 a 2 b\n2\n> BZMPOP 0 2 {z}1 {z}2 MIN\n1) {z}2\n2) 1) 1) a\n      2) 1\n\
             > BZMPOP 1 1 {z}1 MAX COUNT 2\n(nil)\n> BZMPOP -1 0 {z}1 MIN\n\

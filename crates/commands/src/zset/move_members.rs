@@ -6,6 +6,7 @@ use slotward_resp::format_double;
 
 use super::bounds::{delete_if_emptied, score_bound};
 use super::{WHERE, WRITE_OOM, zset_command};
+use crate::active::Merge;
 use crate::arg::Arg;
 use crate::call::Call;
 use crate::command::{Arity, Command, Flags, Run};
@@ -43,7 +44,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         args: &[SOURCE, DESTINATION, SELECTION, COUNT],
         summary: "Moves members to another sorted set, by rank or by score.",
-        is_mergeable: true,
+        merge: Merge::Always,
         run: Run::Data(zmove),
         script: "> ZADD {z}1 1 a 2 b 3 c\n3\n> ZMOVE {z}1 {z}2 MAX\n1) 1) c\n   2) 3\n\
             > ZMOVE {z}1 {z}1 MIN\n(nil)\n\
@@ -54,7 +55,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         args: &[SOURCE, DESTINATION, WHERE, Arg::double("timeout"), COUNT],
         summary: "Moves members to another sorted set, blocking while the source is empty.",
-        is_mergeable: true,
+        merge: Merge::Always,
         run: Run::Data(bzmove),
         script: "> ZADD {z}1 1 a 2 b 3 c\n3\n> BZMOVE {z}1 {z}2 MIN 0\n1) 1) a\n   2) 1\n\
             > BZMOVE {z}3 {z}2 MAX 0.1 COUNT 2\n(nil)\n",
@@ -63,7 +64,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         args: &[SOURCE, DESTINATION, CONDITION, MEMBERS],
         summary: "Moves the given members to another sorted set.",
-        is_mergeable: true,
+        merge: Merge::Always,
         run: Run::Data(zmovemember),
         script: "> ZADD {z}1 1 a 2 b 3 c\n3\n> ZMOVEMEMBER {z}1 {z}2 XX MEMBERS 1 a\n(nil)\n\
             > ZMOVEMEMBER {z}1 {z}2 MEMBERS 3 x b b NX\n1) 1) b\n   2) 2\n",
@@ -210,7 +211,12 @@ fn transfer<'m>(
     call.reply.array(moved.len());
     for &(member, expires_at, score) in &moved {
         call.effects.elements.removed(&source, ElementKind::SortedSet, member);
-        call.effects.elements.assigned(&target, ElementKind::SortedSet, [member]);
+        call.effects.elements.assigned_with_ttl(
+            &target,
+            ElementKind::SortedSet,
+            [member],
+            expires_at,
+        );
         is_changed |= set.insert(member, score, &call.settings.limits) != Some(score);
         if set.member_expiry(member) != expires_at {
             set.set_member_expiry(member, expires_at);

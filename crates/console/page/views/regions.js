@@ -1,4 +1,4 @@
-/** The roles, lag and problems of both regions. */
+/** The roles, lag and problems of all regions. */
 
 import { html, nothing } from '../vendor/lit-html.js';
 import { command } from '../data/api.js';
@@ -13,7 +13,8 @@ import { Table } from '../parts/table.js';
  *   progress: {streaming: number, copying: number, stopped: Record<string, unknown>}}} Master
  * @typedef {{address: string, shard: string, slots: number, receiving: number, copying: number, lagMs: number?,
  *   metadataBytes: number, conflicts: number, error: string?}} ActiveMaster
- * @typedef {{region: {name: string, peerName: string, phase: string}?, masters: ActiveMaster[]}} ActiveStatus
+ * @typedef {{region: {name: string, phase: string, members: {name: string, standing: string}[]}?,
+ *   masters: ActiveMaster[]}} ActiveStatus
  * @typedef {{region: {name: string, peerName: string, role: string, term: number}?, masters: Master[],
  *   active?: ActiveStatus}} Status
  */
@@ -67,9 +68,16 @@ class Side {
     if (!this.status.busy) await this.status.again();
   }
 
-  /** The region's name and its peer's, if it has one. */
-  get region() {
-    return this.status.value?.region ?? this.status.value?.active?.region;
+  /** The region's name, if there are others. */
+  get name() {
+    return (this.status.value?.region ?? this.status.value?.active?.region)?.name;
+  }
+
+  /** The names of the others. */
+  get peers() {
+    const { region, active } = this.status.value ?? {};
+    const members = active?.region?.members.filter(({ name, standing }) => standing === 'live' && name !== this.name);
+    return region ? [region.peerName] : (members ?? []).map(({ name }) => name);
   }
 
   render() {
@@ -95,12 +103,22 @@ class Side {
 export class Regions {
   #local = new Side();
   #peer = new Side('PEER');
+  /** @type {Map<string, Side>} */
+  #activePeers = new Map();
   #timer = 0;
 
   #reload = async () => {
     await this.#local.reload();
-    if (this.#local.region) await this.#peer.reload();
+    await Promise.all(this.#local.peers.map((name) => this.#side(name).reload()));
   };
+
+  /** @param {string} name */
+  #side(name) {
+    if (this.#local.peers.length === 1) return this.#peer;
+    const side = this.#activePeers.get(name) ?? new Side('PEER', name);
+    this.#activePeers.set(name, side);
+    return side;
+  }
 
   open() {
     this.close();
@@ -113,8 +131,9 @@ export class Regions {
   }
 
   render() {
-    const region = this.#local.region;
-    if (!region) return this.#local.render();
-    return html`<h2>${region.name} (this region)</h2>${this.#local.render()}<h2>${region.peerName}</h2>${this.#peer.render()}`;
+    const { name, peers } = this.#local;
+    if (name === undefined) return this.#local.render();
+    return html`<h2>${name} (this region)</h2>${this.#local.render()}
+      ${peers.map((peer) => html`<h2>${peer}</h2>${this.#side(peer).render()}`)}`;
   }
 }

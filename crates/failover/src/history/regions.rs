@@ -1,7 +1,10 @@
 //! Events for changes of a region's role.
 
+use std::collections::BTreeMap;
+
+use slotward_regions::active::Membership;
 use slotward_regions::{Region, Regions, Role};
-use slotward_topology::Topology;
+use slotward_topology::{NodeKind, Topology};
 
 use super::{ClusterEvent, EventKind};
 
@@ -16,15 +19,34 @@ pub(super) fn changes(before: &Topology, after: &Topology) -> Vec<ClusterEvent> 
             format!("region {name} is independent of {peer_name}"),
         )
     }));
-    for (_, own) in active.iter().filter(|(kind, _)| !was_active.contains_key(kind)) {
-        let text = format!("regions {} and {} both accept writes", own.name, own.peer_name);
+    for (name, peer) in peers_missing_from(&active, &was_active) {
+        let text = format!("regions {name} and {peer} both accept writes");
         events.push(ClusterEvent::new(EventKind::RegionPaired, text));
     }
-    for (_, own) in was_active.iter().filter(|(kind, _)| !active.contains_key(kind)) {
-        let text = format!("region {} is independent of {}", own.name, own.peer_name);
+    for (name, peer) in peers_missing_from(&was_active, &active) {
+        let text = format!("region {name} is independent of {peer}");
         events.push(ClusterEvent::new(EventKind::RegionUnpaired, text));
     }
     events
+}
+
+/// The names of regions and their peers that are only in the first state.
+fn peers_missing_from<'a>(
+    first: &'a BTreeMap<NodeKind, Membership>,
+    second: &BTreeMap<NodeKind, Membership>,
+) -> Vec<(&'a str, &'a str)> {
+    let mut missing = Vec::new();
+    for (kind, own) in first {
+        let is_kept = |name: &str| {
+            second.get(kind).is_some_and(|it| it.peers().any(|peer| peer.name == name))
+        };
+        missing.extend(
+            own.peers()
+                .filter(|peer| !is_kept(&peer.name))
+                .map(|peer| (&own.name[..], &peer.name[..])),
+        );
+    }
+    missing
 }
 
 fn change(old: Option<Region>, new: &Region) -> Option<ClusterEvent> {

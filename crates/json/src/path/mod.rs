@@ -153,7 +153,7 @@ impl<'a> Path<'a> {
     }
 }
 
-fn bracketed(name: &str) -> String {
+pub(crate) fn bracketed(name: &str) -> String {
     format!("[\"{}\"]", name.replace('\\', r"\\").replace('"', "\\\""))
 }
 

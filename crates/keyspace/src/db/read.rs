@@ -5,7 +5,7 @@ use slotward_json::Document;
 use slotward_sketch::SketchType;
 use slotward_suggest::Suggestions;
 use slotward_timeseries::Series;
-use slotward_types::UnixMillis;
+use slotward_types::{ModuleValue, UnixMillis};
 
 use super::{Db, ExpiryPolicy};
 use crate::collections::{
@@ -359,6 +359,12 @@ impl Db<'_> {
     /// When the key holds another type.
     pub fn suggestions(&mut self, key: &Key<'_>) -> Result<Option<&Suggestions>, WrongType> {
         Ok(self.collection::<Foreign<Suggestions>>(key)?.map(|wrapper| &wrapper.0))
+    }
+
+    /// The key's value, if it has a module's type. Counts no access.
+    pub fn module_value(&mut self, key: &Key<'_>) -> Option<&ModuleValue> {
+        self.live_key(key)?;
+        Some(&collection_ref::<Foreign<ModuleValue>>(self.stored_entry(key)?)?.0)
     }
 
     /// The time series at the key, if any. Does not touch the key or count a hit or miss.

@@ -27,11 +27,13 @@ impl Db<'_> {
     }
 
     /// Copies the key's state. Returns `None` if its value is larger than `bytes_max`, or is a time
-    /// series, which other keys may refer to.
+    /// series, which other keys may refer to, or a module's value.
     pub fn save(&self, key: &Key<'_>, bytes_max: usize) -> Option<SavedKey> {
         let Some(entry) = self.stored_entry(key) else { return Some(SavedKey(None)) };
         let value = entry.value();
-        if matches!(value, ValueRef::Series(_)) || value.content_bytes() > bytes_max {
+        if matches!(value, ValueRef::Series(_) | ValueRef::Module(_))
+            || value.content_bytes() > bytes_max
+        {
             return None;
         }
         Some(SavedKey(Some(SavedEntry {

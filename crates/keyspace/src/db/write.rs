@@ -9,7 +9,7 @@ use slotward_json::Document;
 use slotward_sketch::SketchType;
 use slotward_suggest::Suggestions;
 use slotward_timeseries::{Label, Series};
-use slotward_types::{Slot, UnixMillis, note_retained};
+use slotward_types::{ModuleValue, Slot, UnixMillis, note_retained};
 
 use super::{Db, ExpiryPolicy, MutBorrow, SetExpiry};
 use crate::collections::{Array, Expiring, Hash, List, Set, SortedSet, Stream, VectorSet};
@@ -323,6 +323,12 @@ impl<'a> Db<'a> {
         Ok(self.collection_mut::<Foreign<Suggestions>>(key)?.map(|wrapper| &mut wrapper.0))
     }
 
+    /// Prepares to change the key's value, if it has a module's type. Call [`Db::mark_unchanged`] if it
+    /// is not modified.
+    pub fn module_value_mut(&mut self, key: &Key<'_>) -> Option<&mut ModuleValue> {
+        Some(&mut self.collection_mut::<Foreign<ModuleValue>>(key).ok()??.0)
+    }
+
     /// Mutably borrows the key's time series, whose labels must not be changed. Call
     /// [`Db::mark_unchanged`] if it is not modified.
     ///
@@ -435,6 +441,7 @@ impl<'a> Db<'a> {
             // An empty series keeps its settings and labels.
             ValueRef::Series(_) => false,
             ValueRef::Suggestions(suggestions) => suggestions.is_empty(),
+            ValueRef::Module(_) => false,
         };
         if empty {
             drop(self.take_entry(self.index, key));
@@ -768,6 +775,7 @@ impl<'a> Db<'a> {
             ValueRef::Json(document) => document.heap_bytes() >> 10,
             ValueRef::Series(series) => series.chunk_count() * 2,
             ValueRef::Suggestions(suggestions) => suggestions.len() * 2,
+            ValueRef::Module(value) => value.bytes >> 6,
         };
         if free_effort >= LAZY_FREE_MIN {
             self.keyspace.push_lazy_free(entry.into_value().0);

@@ -4,12 +4,11 @@ use std::ptr::NonNull;
 
 use slotward_json::Document;
 use slotward_sketch::{Sketch, SketchType};
-use slotward_suggest::Suggestions;
 use slotward_timeseries::Series;
 
 use super::{
-    ARRAY, Entry, EntryView, HASH, JSON, LIST, Payload, SERIES, SET, SKETCH, STREAM, SUGGESTIONS,
-    VECTOR_SET, ZSET, payload_offset,
+    ARRAY, Entry, EntryView, HASH, JSON, LIST, Payload, SERIES, SET, SKETCH, STREAM, VECTOR_SET,
+    ZSET, payload_offset,
 };
 use crate::collections::{Array, Hash, List, Set, SortedSet, Stream, VectorSet};
 
@@ -137,23 +136,6 @@ impl Collection for Foreign<Series> {
 
     fn empty() -> Self {
         unreachable!("a time series cannot be created without settings")
-    }
-}
-
-impl Collection for Foreign<Suggestions> {
-    const CODE: u8 = SUGGESTIONS;
-
-    fn payload(self) -> Payload<'static> {
-        Payload::Suggestions(Box::new(self.0))
-    }
-
-    unsafe fn downcast(payload: NonNull<u8>) -> Option<NonNull<Self>> {
-        // SAFETY: the payload is a `Box`, so it is non-null, and `Foreign` is `repr(transparent)`.
-        Some(unsafe { payload.cast::<NonNull<Self>>().read() })
-    }
-
-    fn empty() -> Self {
-        Foreign(Suggestions::default())
     }
 }
 

@@ -4,12 +4,11 @@ use std::ptr::NonNull;
 
 use slotward_json::Document;
 use slotward_sketch::Sketch;
-use slotward_suggest::Suggestions;
 use slotward_timeseries::Series;
 use slotward_types::{Defrag, Relocate};
 
 use super::{
-    ARRAY, BUFFER, Entry, HASH, JSON, LIST, SERIES, SET, SKETCH, STREAM, SUGGESTIONS, VECTOR_SET,
+    ARRAY, BUFFER, Entry, HASH, JSON, LIST, OTHER, Other, SERIES, SET, SKETCH, STREAM, VECTOR_SET,
     ZSET, payload_offset,
 };
 use crate::collections::{Array, DefragStep, Hash, List, Set, SortedSet, Stream, VectorSet};
@@ -69,9 +68,8 @@ impl Entry {
                     sketch.defragment(defrag);
                 }
                 SERIES => reclone::<Box<Series>>(&mut *view.at(offset), defrag, should_clone),
-                SUGGESTIONS => {
-                    reclone::<Box<Suggestions>>(&mut *view.at(offset), defrag, should_clone)
-                }
+                // Cloning a module's value leaves the module's own memory in place.
+                OTHER => reclone::<Box<Other>>(&mut *view.at(offset), defrag, should_clone),
                 _ => {}
             }
         }

@@ -246,7 +246,19 @@ impl Reconciler<'_> {
             return Err(Pending::Waiting(Reason::PodsNotReady, "a pod is missing".to_owned()));
         }
         self.status.fields["image"] = json!(cluster.spec.image);
-        changed(Reason::Restoring, backups::restore(api, cluster, inventory, self.status).await?)
+        changed(Reason::Restoring, backups::restore(api, cluster, inventory, self.status).await?)?;
+        self.join_regions().await
+    }
+
+    /// Removing `region.join` does not leave the group, so that a rollback cannot split it.
+    async fn join_regions(&self) -> Progress {
+        let Some(peer) = self.cluster.spec.region.as_ref().and_then(|region| region.join.clone())
+        else {
+            return Ok(());
+        };
+        let pending = self.cache.admin.run(move |admin| admin.join_regions(&peer)).await;
+        let pending = pending.unwrap_or_else(|error| Some(describe(&error)));
+        pending.map_or(Ok(()), |why| Err(Pending::Waiting(Reason::JoiningRegions, why)))
     }
 
     async fn load_passwords(&self) -> anyhow::Result<Option<Passwords>> {

@@ -51,7 +51,8 @@ pub fn write_entry(out: &mut Vec<u8>, key: &[u8], value: &Value, expires_at: Opt
         | Value::VectorSet(_)
         | Value::Sketch(_)
         | Value::Series(_)
-        | Value::Suggestions(_) => {
+        | Value::Suggestions(_)
+        | Value::Module(_) => {
             let payload = slotward_rdb::dump(&value.as_ref(), true);
             encode_command(elements.out, [&b"RESTORE"[..], key, b"0", &payload]);
         }

@@ -20,17 +20,14 @@ impl OutdatedNodes {
         message: &ToSentinel,
     ) -> bool {
         if let ToSentinel::Heartbeat(beat) = message
-            && !beat.features.includes(Features::ACTIVE_ACTIVE)
+            && !beat.features.includes(Features::ACTIVE_ACTIVE_V2)
         {
-            let needed = if Regions::membership_of(topology, beat.from.node).is_some() {
-                Features::ACTIVE_ACTIVE
-            } else if Regions::of_node(topology, beat.from.node).is_none() {
-                Features::NONE
-            } else if Regions::has_active(&topology.regions.payload) {
-                // Another group of these sentinels is active, and the node cannot read its own role.
-                Features::ACTIVE_ACTIVE
+            let node = topology.nodes.get(&beat.from.node);
+            // The node must be able to read its role, whichever group has caused the payload's format.
+            let needed = if node.is_some_and(|node| Regions::of(topology).contains(&node.kind)) {
+                Regions::needed_feature(&topology.regions.payload)
             } else {
-                Features::REGIONS
+                Features::NONE
             };
             if beat.features.includes(needed) {
                 self.0.remove(&stream);

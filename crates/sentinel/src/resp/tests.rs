@@ -441,7 +441,8 @@ fn status_json() {
             "open-slots",
             "member-auth",
             "regions",
-            "active-active"
+            "active-active",
+            "active-active-v2"
           ],
           "group": "00000000000000000000000000000007",
           "leader": "10.0.0.9:26371",
@@ -501,7 +502,8 @@ fn status_json() {
                     "open-slots",
                     "member-auth",
                     "regions",
-                    "active-active"
+                    "active-active",
+                    "active-active-v2"
                   ],
                   "history_epoch": 3,
                   "id": "0101010101010101010101010101010101010101",
@@ -537,7 +539,8 @@ fn status_json() {
                     "open-slots",
                     "member-auth",
                     "regions",
-                    "active-active"
+                    "active-active",
+                    "active-active-v2"
                   ],
                   "history_epoch": 3,
                   "id": "0202020202020202020202020202020202020202",

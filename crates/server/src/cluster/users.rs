@@ -147,9 +147,11 @@ pub(crate) async fn apply_cluster_users(node: &Arc<Node>, shared: SharedState) {
         let node = &worker.node;
         let settings = node.live.load().settings.clone();
         node.persistence.disk.write_cache(cache_path(&settings), shared.payload.clone()).await;
-        let mut users = parse_cluster_users(node.commands.registry(), &settings, &shared.payload);
         {
             let _guard = node.acl.change_lock.lock();
+            let registry = node.commands.registry();
+            let mut users = parse_cluster_users(registry, &settings, &shared.payload);
+            node.acl.keep_unknown_rules(registry, &settings, &shared.payload);
             node.acl.merge_pending(node.commands.registry(), &settings, &mut users);
             let mut draft = node.acl.draft();
             draft.replace_all(users);

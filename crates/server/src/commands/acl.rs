@@ -1,9 +1,7 @@
 //! The `ACL` commands.
 
 use slotward_acl::{AclRequest, LogEntry, Permissions, User, is_valid_name};
-use slotward_commands::{
-    ACL_CATEGORIES, Arg, CmdError, Command, CommandLookup, Group, Secrets, category,
-};
+use slotward_commands::{Arg, CmdError, Command, CommandLookup, Group, Secrets};
 use slotward_resp::Reply;
 use slotward_types::UnixMillis;
 
@@ -163,14 +161,15 @@ fn cat(call: &mut NodeCall<'_>) -> CommandResult {
     let registry = call.node.commands.registry();
     match call.argv.len() {
         2 => {
-            call.reply.array(ACL_CATEGORIES.len());
-            ACL_CATEGORIES.iter().for_each(|name| call.reply.bulk(name.as_bytes()));
+            call.reply.array(registry.categories().count());
+            registry.categories().for_each(|name| call.reply.bulk(name.as_bytes()));
         }
         3 => {
-            let category = category(call.arg(2)).ok_or_else(|| {
-                error_reply(format!("ERR Unknown category '{:.128}'", call.text(2)))
-            })?;
-            let ids = registry.ids().filter(|id| registry.is_in_category(*id, category));
+            let category =
+                registry.categories().find(|name| call.is_word(2, name)).ok_or_else(|| {
+                    error_reply(format!("ERR Unknown category '{:.128}'", call.text(2)))
+                })?;
+            let ids = registry.current_ids().filter(|id| registry.has_category(*id, category));
             let ids: Vec<_> = ids.collect();
             call.reply.array(ids.len());
             ids.iter().for_each(|id| call.reply.bulk(registry.full_name(*id).as_bytes()));

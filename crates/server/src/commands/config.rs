@@ -9,6 +9,7 @@ use slotward_config::{bytes_of, text_of};
 
 use super::{ADMIN, ANYTIME, container, row};
 use crate::cluster::users;
+use crate::commands::module;
 use crate::commands::settings;
 use crate::execution::admission::LOADING;
 use crate::execution::call::{CommandResult, Handler, NodeCall, NodeCommand};
@@ -87,10 +88,15 @@ pub(super) fn is_secret(name: &[u8]) -> bool {
 fn get(call: &mut NodeCall<'_>) -> CommandResult {
     let patterns: Vec<&[u8]> = call.argv.from(2).iter().collect();
     let found = call.node.config.current.lock().get(&patterns);
-    call.reply.map(found.len());
+    let of_modules = module::settings::get(&patterns);
+    call.reply.map(found.len() + of_modules.len());
     for (name, value) in found {
         call.reply.bulk(name.as_bytes());
         call.reply.bulk(&bytes_of(&value));
+    }
+    for (name, value) in of_modules {
+        call.reply.bulk(name.as_bytes());
+        call.reply.bulk(&value);
     }
     Ok(())
 }
@@ -103,7 +109,7 @@ async fn set(call: &mut NodeCall<'_>) -> CommandResult {
     if !args.len().is_multiple_of(2) {
         return Err(CmdError::WrongArgCount("config|set"));
     }
-    let pairs: Vec<(&str, &str)> =
+    let mut pairs: Vec<(&str, &str)> =
         args.chunks_exact(2).map(|pair| (pair[0].as_str(), pair[1].as_str())).collect();
     let affects_loading = |(name, _): &(&str, &str)| {
         DENIED_WHILE_LOADING.iter().any(|denied| denied.eq_ignore_ascii_case(name))
@@ -114,6 +120,8 @@ async fn set(call: &mut NodeCall<'_>) -> CommandResult {
     let allow_protected = call.is_allowed(call.live.settings.enable_protected_configs);
     let workers = call.node.worker_count();
     let had_aof = !call.node.persistence.aof.is_off();
+    let module_change = module::settings::PendingChange::begin(&mut pairs, allow_protected)
+        .map_err(|text| CmdError::Other(text.into()))?;
     settings::change(call.worker, |config| {
         let changed = config.set(&pairs, allow_protected).map_err(|error| error.to_string())?;
         if changed.iter().any(|row| row.name == "maxclients") {
@@ -123,6 +131,7 @@ async fn set(call: &mut NodeCall<'_>) -> CommandResult {
     })
     .map_err(|text| CmdError::Other(text.into()))?;
     // Apply even if the value is unchanged: the default user's passwords may have changed since.
+    module_change.commit();
     if pairs.iter().any(|(name, _)| name.eq_ignore_ascii_case("requirepass")) {
         let node = call.node;
         let has_sentinels = crate::cluster::control::has_sentinels(call.node);
@@ -217,6 +226,7 @@ fn write_file(node: &Node, render: Rewrite) -> io::Result<Vec<String>> {
     let (users, skipped_users) =
         acl::lines(&node.acl, node.commands.registry(), config.settings(), &included);
     config.set_users(users);
+    module::settings::copy_to(&mut config);
     let replace = if config.settings().has_secrets() {
         slotward_system::replace_private
     } else {

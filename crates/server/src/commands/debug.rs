@@ -179,10 +179,11 @@ async fn object(call: &mut NodeCall<'_>) -> CommandResult {
 
 async fn digest(call: &mut NodeCall<'_>) -> CommandResult {
     let mut sum = Digest::default();
+    let scope = call.node.digest_scope();
     for db in (0..call.node.keyspace.databases()).map(DbIndex) {
         let mut next = Some(Slot::ZERO);
         while let Some(slot) = next.and_then(|from| call.node.keyspace.next_used_slot(db, from)) {
-            sum.mix(call.in_slot(slot, db, |view, _| digest_slot(view, slot)).await);
+            sum.mix(call.in_slot(slot, db, |view, _| digest_slot(view, slot, scope)).await);
             next = Slot::new(u64::from(slot.get()) + 1).ok();
         }
     }
@@ -193,13 +194,15 @@ async fn digest(call: &mut NodeCall<'_>) -> CommandResult {
 async fn digest_values(call: &mut NodeCall<'_>) -> CommandResult {
     let keys: Vec<Vec<u8>> = call.argv.from(2).iter().map(<[u8]>::to_vec).collect();
     call.reply.array(keys.len());
+    let scope = call.node.digest_scope();
     for bytes in keys {
         let key = call.node.keyspace.key(&bytes);
         let db = call.conn.db;
         let digest = call
             .in_slot(key.slot, db, |view, _| {
                 let expires_at = view.expires_at(&key).flatten();
-                view.value(&key).map_or(Digest::default(), |value| digest_value(value, expires_at))
+                view.value(&key)
+                    .map_or(Digest::default(), |value| digest_value(value, expires_at, scope))
             })
             .await;
         call.reply.simple(&digest.to_string());

@@ -11,7 +11,7 @@ use slotward_keyspace::DbIndex;
 use slotward_topology::Viewpoint;
 
 use crate::commands::info_value::Value::{self, Decimal, HumanBytes};
-use crate::commands::module::BUILT_IN_MODULES;
+use crate::commands::module;
 use crate::commands::search::write_summary;
 use crate::node::Node;
 use crate::node::live::LiveSettings;
@@ -162,7 +162,12 @@ const SECTIONS: &[Section] = &[
         }),
     },
     Section { name: "cpu", title: "CPU", by_default: true, body: Body::Lines(cpu) },
-    Section { name: "modules", title: "Modules", by_default: true, body: Body::Lines(modules) },
+    Section {
+        name: "modules",
+        title: "Modules",
+        by_default: true,
+        body: Body::Lines(|_, out| module::write_info(out)),
+    },
     Section {
         name: SEARCH,
         title: "search_index",
@@ -256,6 +261,13 @@ pub(crate) fn render(node: &Arc<Node>, requested: &[String], port: PortKind) -> 
             }
             Body::Lines(lines) => lines(&info, &mut out),
         }
+    }
+    // Calling a module may have to wait for it, so the server's own sections never do.
+    let is_own = |name: &String| {
+        name == "all" || name == "default" || SECTIONS.iter().any(|section| section.name == name)
+    };
+    if has("modules") || !requested.iter().all(is_own) {
+        module::write_sections(requested, &mut out);
     }
     out
 }
@@ -726,15 +738,6 @@ const CLUSTER: &[Field] = &[
         info.node.cluster.open_slots.nodes_suffix().split_whitespace().count().into()
     }),
 ];
-
-fn modules(_: &InfoSnapshot<'_>, out: &mut String) {
-    for (name, version) in BUILT_IN_MODULES {
-        let _infallible = write!(
-            out,
-            "module:name={name},ver={version},api=1,filters=0,usedby=[],using=[],options=[]\r\n"
-        );
-    }
-}
 
 fn command_stats(info: &InfoSnapshot<'_>, out: &mut String) {
     for (index, counts) in info.node.stats.command_totals().iter().enumerate() {

@@ -93,11 +93,15 @@ fn usage<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
         let info = call
             .in_slot(key.slot, db, |view, _| {
                 view.allow_hidden_members();
-                view.object_info(&key)
+                let bytes = view.object_info(&key)?.memory_bytes;
+                let reported = view.module_value(&key).and_then(|value| {
+                    Some((bytes - value.bytes).saturating_add(value.object.reported_bytes()?))
+                });
+                Some(reported.unwrap_or(bytes))
             })
             .await;
         match info {
-            Some(info) => call.reply.integer(info.memory_bytes as i64),
+            Some(bytes) => call.reply.integer(bytes as i64),
             None => call.reply.null(),
         }
         Ok(())

@@ -21,7 +21,7 @@ mod membership;
 mod memory;
 mod memory_doctor;
 mod migrate;
-mod module;
+pub(crate) mod module;
 mod observe;
 mod persistence;
 mod proxy;

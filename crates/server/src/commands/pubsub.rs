@@ -12,6 +12,8 @@ use slotward_types::{glob_match, slot_of};
 
 use crate::commands::{ANYTIME, container, help, row};
 use crate::execution::call::{CommandResult, Handler, NodeCall, NodeCommand};
+use crate::regions::active;
+use crate::services::clients::mark;
 use crate::services::pubsub::Scope;
 
 const SUBSCRIBE_FLAGS: Flags =
@@ -312,12 +314,19 @@ fn send(call: &mut NodeCall<'_>, scope: Scope) -> CommandResult {
     let channel = &argv[1];
     let text = &argv[2];
     let is_cluster = call.live.settings.cluster_enabled;
+    // A master has passed on what its replicas get from it.
+    let crosses_regions = node.is_active_region()
+        && call.live.settings.region_pubsub
+        && !call.conn.client.has_flag(mark::MASTER);
     let conn = &mut *call.conn;
     conn.has_published = true;
     // Append under the channel's lock, so that log order matches channel order: replicas publish
     // the message to their own subscribers. In a cluster, replicas receive it over the pub/sub
     // links instead.
     let receivers = node.pubsub.publish(scope, channel, text, || {
+        if crosses_regions {
+            active::forward(node, scope, channel, text);
+        }
         if is_cluster {
             node.pubsub.links.send(node, scope, channel, text);
         } else if node.replication.is_propagating() {

@@ -59,7 +59,7 @@ pub(super) const JOIN: NodeCommand = NodeCommand::new(
     remote(
         "joinregion",
         -3,
-        "Joins another region, so that both accept writes.",
+        "Joins the group of another region, so that all accept writes.",
         &[Arg::string("address").multiple(), Arg::word("replace", "REPLACE").optional()],
     )
     .audited(),
@@ -70,8 +70,8 @@ pub(super) const LEAVE: NodeCommand = NodeCommand::new(
     remote(
         "leaveregion",
         -2,
-        "Makes this active region independent of the other one.",
-        &[Arg::word("force", "FORCE").optional()],
+        "Makes this active region independent, or with FORCE and a name, removes another.",
+        &[Arg::word("force", "FORCE").optional(), Arg::string("region").optional()],
     )
     .audited(),
     Handler::Async(leave),
@@ -83,7 +83,8 @@ pub(super) const REGIONS: NodeCommand = NodeCommand::new(
         -2,
         "Returns the state of this region, the other one or this node, as JSON. HOLD first delays new copies.",
         &[
-            Arg::word("peer", "PEER").optional(),
+            Arg::block("peer", &[Arg::word("peer", "PEER"), Arg::string("region").optional()])
+                .optional(),
             Arg::word("node", "NODE").optional(),
             Arg::word("hold", "HOLD").optional(),
         ],
@@ -96,7 +97,11 @@ pub(super) const VERIFY: NodeCommand = NodeCommand::new(
         "verify",
         -3,
         "Runs a step of slotward cluster verify, here or on a node of the other region.",
-        &[Arg::string("request"), Arg::string("node-id|any").optional()],
+        &[
+            Arg::string("request"),
+            Arg::string("node-id|any").optional(),
+            Arg::string("region").optional(),
+        ],
     ),
     Handler::Async(verify),
 );
@@ -187,12 +192,13 @@ fn join<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
 fn leave<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
     Box::pin(async move {
         let is_forced = call.is_word(2, "FORCE");
-        if call.argv.len() != 2 + usize::from(is_forced) {
-            return Err(CmdError::Syntax);
-        }
-        active::leave(call.node, call.conn.client.user_and_address(), is_forced)
-            .await
-            .map_err(error)?;
+        let by = call.conn.client.user_and_address();
+        let result = match (call.argv.len(), is_forced) {
+            (2, _) | (3, true) => active::leave(call.node, by, is_forced).await,
+            (4, true) => active::remove_by_name(call.node, by, &call.text(3)).await,
+            _ => return Err(CmdError::Syntax),
+        };
+        result.map_err(error)?;
         call.reply.ok();
         Ok(())
     })
@@ -209,8 +215,9 @@ fn status<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
         let is_active = active::committed(node).is_some();
         let json = match call.argv.len() {
             2 if is_active => active_json(&active::region_status(node).await),
-            3 if is_active && call.is_word(2, "PEER") => {
-                active_json(&active::peer_status(node).await.map_err(error)?)
+            3 | 4 if is_active && call.is_word(2, "PEER") => {
+                let region = (call.argv.len() == 4).then(|| call.text(3));
+                active_json(&active::peer_status(node, region.as_deref()).await.map_err(error)?)
             }
             2 => serde_json::to_vec(&regions::region_status(node).await),
             3 if call.is_word(2, "PEER") => {
@@ -233,10 +240,11 @@ fn verify<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
         let request = call.arg(2);
         let response = match call.argv.len() {
             3 => regions::verify::handle(call.node, request).await,
-            4 if call.is_word(3, "ANY") => regions::verify::relay(call.node, None, request).await,
-            4 => {
-                let id = call.text(3).parse().map_err(|_| CmdError::Syntax)?;
-                regions::verify::relay(call.node, Some(id), request).await
+            4 | 5 => {
+                let target = (!call.is_word(3, "ANY")).then(|| call.text(3).parse());
+                let target = target.transpose().map_err(|_| CmdError::Syntax)?;
+                let region = (call.argv.len() == 5).then(|| call.text(4));
+                regions::verify::relay(call.node, target, region.as_deref(), request).await
             }
             _ => return Err(CmdError::Syntax),
         };

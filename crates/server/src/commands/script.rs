@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use slotward_commands::Merge;
 use slotward_commands::{Access, Arg, CmdError, Command, Flags, Group, KeySpec};
 use slotward_rdb::{RdbError, ReadLimits, dump_functions, restore_functions};
 use slotward_script::Sha;
@@ -76,7 +77,7 @@ const fn script(
 ) -> Command {
     // Each active region has its own functions.
     Command {
-        is_mergeable: true,
+        merge: Merge::Always,
         ..row(name, arity, Flags::NOSCRIPT.union(flags), Group::Scripting, since, summary)
     }
 }

@@ -150,7 +150,7 @@ pub(super) fn getslotmigrations(call: &mut NodeCall<'_>) -> CommandResult {
             ("target_node", report.target.to_string()),
             ("source_node", report.source.to_string()),
             ("state", state.to_owned()),
-            ("message", String::new()),
+            ("message", report.error.clone()),
         ];
         for (field, text) in texts {
             call.reply.bulk(field.as_bytes());
@@ -237,7 +237,7 @@ fn reply_status(call: &mut NodeCall<'_>, report: &Report) {
         ("dest", report.target.to_string()),
         ("operation", "import".to_owned()),
         ("state", state.to_owned()),
-        ("last_error", String::new()),
+        ("last_error", report.error.clone()),
         ("retries", "0".to_owned()),
         ("create_time", report.started_at.0.to_string()),
         ("start_time", report.started_at.0.to_string()),

@@ -241,6 +241,25 @@ impl ExecutionContext<'_> {
         self.denial(id, argv, Context::Script, last_command, Recipient::Script)
     }
 
+    /// Like [`Self::denial_in_script`], for a module's `Call`.
+    pub(super) fn denial_in_module(&mut self, id: CommandId, argv: Args<'_>) -> Option<String> {
+        self.denial(id, argv, Context::Module, CommandId(self.conn.last_command), Recipient::Client)
+    }
+
+    /// Logs that a module's command was denied a key that it has not declared.
+    pub(super) fn record_key_denial(&self, account: &Account, key: &[u8]) {
+        let denial = AclDenial {
+            node: self.node,
+            client: &self.conn.client,
+            now: self.admission.now,
+            context: Context::Module,
+            reason: "key",
+            object: key,
+            user: &account.name,
+        };
+        denial.record(CommandId(self.conn.last_command));
+    }
+
     /// Whether the connection's user may run a command (`redis.acl_check_cmd`).
     pub(crate) fn allows(&self, id: CommandId, argv: Args<'_>) -> bool {
         let account = self.conn.account.as_ref();

@@ -1,6 +1,6 @@
 //! The part of a command's execution that only an active region needs.
 
-use slotward_commands::{CmdError, CommandId, Expiration, Flags, KeyspaceStore, unmergeable_error};
+use slotward_commands::{CmdError, CommandId, Expiration, Flags, KeyspaceStore};
 use slotward_keyspace::{Db, ExpiryPolicy, Locked};
 use slotward_replication::attachment_command;
 use slotward_resp::{Args, OwnedArgs};
@@ -11,16 +11,17 @@ impl ExecutionContext<'_> {
     /// Refuses a command that regions cannot merge, by name.
     #[inline]
     pub(super) fn check_mergeable(&self, id: CommandId, flags: Flags) -> Result<(), CmdError> {
-        if self.admission.records_changes && flags.contains(Flags::UNMERGEABLE) {
-            return Err(self.unmergeable(id));
+        if self.admission.records_changes && flags.contains(Flags::WRITE) {
+            return self.check_write(id);
         }
         Ok(())
     }
 
-    #[cold]
-    fn unmergeable(&self, id: CommandId) -> CmdError {
-        let name = self.node.commands.registry().full_name(id);
-        unmergeable_error(&name.replace('|', " ").to_uppercase())
+    #[inline(never)]
+    fn check_write(&self, id: CommandId) -> Result<(), CmdError> {
+        let registry = self.node.commands.registry();
+        let name = || registry.full_name(id).replace('|', " ").to_uppercase();
+        registry.command(id).merge.check(self.admission.has_merge_v2, name)
     }
 
     /// Updates the metadata after a write, and adds the notes to the commands to propagate.
@@ -38,12 +39,14 @@ impl ExecutionContext<'_> {
         }
         // Even a write that has left all values as they were is logged. A note must not stand
         // alone in a transaction, since slot moves go by the keys of commands.
-        if !changes.is_empty() && self.effects.rewritten().is_none_or(<[_]>::is_empty) {
+        let has_written = !changes.is_empty() || self.effects.changes() > 0;
+        if has_written && self.effects.rewritten().is_none_or(<[_]>::is_empty) {
             let original = node.commands.with_original_name(argv);
             self.effects.propagate(original.as_ref().map_or(argv, OwnedArgs::as_args).iter());
         }
-        for expiration in expired.iter().filter(|expiration| expiration.field_count() == 0) {
-            for note in node.record_deletion(expiration.db, expiration.key()) {
+        for expiration in expired {
+            for note in node.record_removal(expiration.db, expiration.key(), &expiration.changes())
+            {
                 self.effects.propagate(note.as_args().iter());
             }
         }

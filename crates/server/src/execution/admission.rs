@@ -7,6 +7,7 @@ use std::sync::Arc;
 use arc_swap::Guard;
 use slotward_commands::Flags;
 use slotward_config::Settings;
+use slotward_crdt::RegionId;
 use slotward_keyspace::ExpiryPolicy;
 use slotward_types::{Millis, UnixMillis};
 
@@ -36,6 +37,9 @@ pub(crate) struct Admission {
     gate: Gate,
     /// Whether writes are recorded for another active region.
     pub(crate) records_changes: bool,
+    /// If so, this region's ID, and whether all regions have merge version 2.
+    pub(crate) region: RegionId,
+    pub(crate) has_merge_v2: bool,
     /// Whether that leaves no room for commands that allocate.
     has_too_much_metadata: bool,
     /// A follower's error reply for reads. It also applies to commands without keys.
@@ -73,7 +77,7 @@ const REGION_TOO_STALE: &str =
     "STALE This region may be further behind than CLIENT MAX-STALENESS allows";
 pub(crate) const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'maxmemory'.";
 
-const TOO_MUCH_METADATA: &str = "OOM command not allowed while the changes that the other region has not acknowledged exceed 'maxmemory'.";
+const TOO_MUCH_METADATA: &str = "OOM command not allowed while the changes that another region has not acknowledged exceed 'maxmemory'.";
 /// For a command that was queued or parked before the region became active.
 const UNMERGEABLE: &str = "ERR This command is not supported with active-active replication";
 
@@ -120,8 +124,12 @@ impl Admission {
             None
         };
         let records_changes = gate.mode() == Mode::Active && role.is_master();
+        let membership = records_changes.then(|| node.regions.active.membership.load());
+        let membership = membership.as_ref().and_then(|guard| guard.as_deref());
         Admission {
             records_changes,
+            region: membership.map_or(RegionId::FOUNDER, |own| own.id),
+            has_merge_v2: membership.is_some_and(|own| own.has_v2()),
             has_too_much_metadata: records_changes && node.has_too_much_metadata(live.maxmemory),
             role,
             now: clock::unix_now(),

@@ -23,6 +23,7 @@ use crate::execution::call::{CommandResult, Exec, Handler, NodeCall};
 use crate::execution::conn::Conn;
 use crate::execution::loans;
 use crate::execution::locking::{self, ExclusiveGuard};
+use crate::execution::script::module::{ModuleReplay, needs_exclusive};
 use crate::execution::transaction::follows_cross_slot_rules;
 use crate::execution::worker::{PooledScratch, Worker};
 use crate::node::Node;
@@ -115,6 +116,8 @@ fn lock_requirements(node: &Node, commands: &[(DbIndex, Args<'_>)]) -> LockRequi
         }
         let info = table.info(id);
         required.whole_keyspace |= info.exec.needs_whole_keyspace();
+        required.dynamic_slots |=
+            matches!(info.exec, Exec::Module(_)) && needs_exclusive(node, !indexes.is_empty());
         required.dynamic_slots |= follows_cross_slot_rules(node, info.flags);
         required.dynamic_slots |= table.registry().may_need_more_slots(id) && !node.is_cluster();
     }
@@ -146,6 +149,7 @@ pub(crate) struct Applier<'w> {
     failure: Option<ApplyError>,
     /// Additional slots that the last command needs before it can run.
     missing_slots: Vec<Slot>,
+    modules: Option<Box<ModuleReplay>>,
     /// The time the last command ended, or the next one's slots were locked.
     last_tick: Ticks,
 }
@@ -212,6 +216,7 @@ impl<'w> Applier<'w> {
             now,
             failure: None,
             missing_slots: Vec::new(),
+            modules: None,
             last_tick,
         }
     }
@@ -303,7 +308,8 @@ impl<'w> Applier<'w> {
         count
     }
 
-    /// Runs commands under one slot's lock, and calls `after` before releasing it.
+    /// Runs commands under one slot's lock, and calls `after` before releasing it, if all have
+    /// succeeded.
     pub(crate) async fn apply_in_slot(
         &mut self,
         commands: &[SingleKeyCommand<'_>],
@@ -312,7 +318,9 @@ impl<'w> Applier<'w> {
         let (_barrier, guard) = self.worker.lock(commands[0].key.slot).await;
         let mut locked = Locked::from(guard);
         self.run_in_slot(commands, &mut locked);
-        after();
+        if self.failure.is_none() {
+            after();
+        }
     }
 
     fn run_in_slot(&mut self, commands: &[SingleKeyCommand<'_>], locked: &mut Locked<'static>) {
@@ -484,6 +492,11 @@ impl<'w> Applier<'w> {
             Exec::Data(handler) => self.run_data(handler, db, argv, first_key, locked),
             Exec::Node(Handler::Exclusive(run) | Handler::Immediate(run)) => {
                 self.run_node_command(run, db, argv, locked)
+            }
+            Exec::Module(_) => {
+                let modules =
+                    self.modules.get_or_insert_with(|| Box::new(ModuleReplay::new(self.worker)));
+                modules.run(self.worker, id, db, argv, locked, &mut self.scratch.effects)
             }
             Exec::Script(_) => Err(CmdError::text("ERR a master's scripts are not run here")),
             // Async commands affect only the node, not its data.

@@ -1,4 +1,4 @@
-//! The call context of node commands, and the command table.
+//! The call context of node commands, and the kinds of handlers.
 
 use std::cell::Cell;
 use std::future::Future;
@@ -7,15 +7,14 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use slotward_commands::{
-    Arity, CmdError, Command, CommandId, CommandLookup, Databases, Effects, Flags, KeyShape,
-    Registry, Run,
+    Arity, CmdError, Command, CommandId, Databases, Effects, Flags, KeyShape, Registry,
 };
 use slotward_keyspace::{Db, DbIndex, ExpiryPolicy, Locked};
-use slotward_resp::{Args, OwnedArgs, Reply};
+use slotward_modules::ModuleCommand;
+use slotward_resp::{Args, Reply};
 use slotward_types::{Slot, UnixMillis};
 
 use crate::execution::conn::Conn;
-use crate::execution::renamed::CommandRenames;
 use crate::execution::script::ScriptInvocation;
 use crate::execution::worker::Worker;
 use crate::node::Node;
@@ -208,6 +207,8 @@ pub(crate) enum Exec {
     Node(Handler),
     /// A script.
     Script(ScriptInvocation),
+    /// A command of a loadable module.
+    Module(&'static ModuleCommand),
     /// No handler: a subcommand is required.
     Container,
 }
@@ -247,7 +248,7 @@ pub(crate) struct CommandInfo {
 }
 
 impl CommandInfo {
-    fn new(registry: &Registry, id: CommandId, exec: Exec) -> CommandInfo {
+    pub(super) fn new(registry: &Registry, id: CommandId, exec: Exec) -> CommandInfo {
         /// Fast commands whose options can make them remove any number of elements.
         const COUNTED: [&str; 7] =
             ["lpop", "rpop", "spop", "zpopmin", "zpopmax", "xadd", "xautoclaim"];
@@ -297,117 +298,5 @@ impl CommandInfo {
                 && flags.contains(Flags::WRITE)
                 && !NOT_EDITING.contains(&row.name),
         }
-    }
-}
-
-/// All commands of the node.
-pub(crate) struct CommandTable {
-    registry: Registry,
-    infos: Vec<CommandInfo>,
-    renamed: Option<CommandRenames>,
-}
-
-impl CommandTable {
-    /// Builds the table from the data commands and the node commands (`families`), applying
-    /// renames: see [`CommandRenames::new`].
-    ///
-    /// # Errors
-    /// If a rename is invalid.
-    ///
-    /// # Panics
-    /// If a command row has no handler.
-    pub(crate) fn new(
-        families: &[&'static [NodeCommand]],
-        renamed: &[Vec<String>],
-    ) -> anyhow::Result<CommandTable> {
-        // Rows live as long as the process; there is one table.
-        let rows: Vec<&'static Command> =
-            families.iter().flat_map(|family| family.iter()).map(with_subcommands).collect();
-        let registry = Registry::new(rows);
-        let infos = registry
-            .ids()
-            .map(|id| {
-                let row = registry.command(id);
-                let exec = match row.run {
-                    Run::Data(run) => Exec::Data(run),
-                    Run::Container => Exec::Container,
-                    Run::Node => match node_handler(families, registry.full_name(id)) {
-                        None => Exec::Container,
-                        Some(Handler::Script(invocation)) => Exec::Script(invocation),
-                        Some(handler) => Exec::Node(handler),
-                    },
-                };
-                CommandInfo::new(&registry, id, exec)
-            })
-            .collect();
-        let renamed = CommandRenames::new(&registry, renamed)?;
-        Ok(CommandTable { registry, infos, renamed })
-    }
-
-    /// The registry of command metadata.
-    pub(crate) fn registry(&self) -> &Registry {
-        &self.registry
-    }
-
-    /// The metadata needed to execute a command.
-    #[inline]
-    pub(crate) fn info(&self, id: CommandId) -> &CommandInfo {
-        &self.infos[id.index()]
-    }
-
-    /// Whether these logged arguments name a known command.
-    pub(crate) fn is_known(&self, argv: Args<'_>) -> bool {
-        matches!(self.registry.find(argv), CommandLookup::Command(_))
-    }
-
-    /// Looks up a command sent by a client.
-    #[inline]
-    pub(crate) fn find(&self, argv: Args<'_>) -> CommandLookup {
-        match &self.renamed {
-            None => self.registry.find(argv),
-            Some(renamed) => renamed.find(&self.registry, argv),
-        }
-    }
-
-    /// Looks up a logged command, which always has its original name.
-    pub(crate) fn find_logged(&self, argv: Args<'_>) -> CommandLookup {
-        self.registry.find(argv)
-    }
-
-    /// Whether any command has been renamed.
-    #[inline]
-    pub(crate) fn has_renamed(&self) -> bool {
-        self.renamed.is_some()
-    }
-
-    /// Returns the command under its original name, for propagation, if the client used a renamed
-    /// one.
-    #[inline]
-    pub(crate) fn with_original_name(&self, argv: Args<'_>) -> Option<OwnedArgs> {
-        self.renamed.as_ref()?.with_original_name(&self.registry, argv)
-    }
-}
-
-fn with_subcommands(command: &'static NodeCommand) -> &'static Command {
-    if command.subcommands.is_empty() {
-        return &command.row;
-    }
-    let subcommands: Vec<Command> = command.subcommands.iter().map(|sub| sub.row).collect();
-    Box::leak(Box::new(Command { subcommands: subcommands.leak(), ..command.row }))
-}
-
-fn node_handler(families: &[&'static [NodeCommand]], name: &str) -> Option<Handler> {
-    let (top, sub_name) = match name.split_once('|') {
-        Some((top, sub_name)) => (top, Some(sub_name)),
-        None => (name, None),
-    };
-    let command = families
-        .iter()
-        .flat_map(|family| family.iter())
-        .find(|command| command.row.name == top)
-        .unwrap_or_else(|| panic!("{name} has a row and no handler"));
-    match sub_name {
-        None => command.run,
-        Some(sub_name) => command.subcommands.iter().find(|sub| sub.row.name == sub_name)?.run,
     }
 }

@@ -84,7 +84,7 @@ impl ExecutionContext<'_> {
 
     /// Rejects a command. A redirect takes precedence, since another node may be able to serve it.
     #[cold]
-    fn redirect_or_reject(
+    pub(super) fn redirect_or_reject(
         &mut self,
         id: CommandId,
         flags: Flags,
@@ -231,7 +231,7 @@ impl ExecutionContext<'_> {
         if is_recorded {
             // A client may have been blocked since before the region became active.
             self.check_mergeable(data.id, data.flags)?;
-            self.effects.elements.start(self.conn.db);
+            self.effects.elements.start(self.conn.db, admission.region, admission.has_merge_v2);
         }
         let event_classes = admission.live.data.notify;
         let (outcome, expired, db_events, (hits, misses)) = {

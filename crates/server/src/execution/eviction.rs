@@ -13,6 +13,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use slotward_commands::{EventClass, delete_command};
+use slotward_crdt::Change;
 use slotward_keyspace::{Db, ExpiryPolicy, Locked};
 use slotward_resp::OwnedArgs;
 use slotward_types::UnixMillis;
@@ -338,10 +339,11 @@ impl Evictor<'_> {
                 let mut command: OwnedArgs =
                     [delete_command(data.lazy_free.eviction), &key].into_iter().collect();
                 node.regions.mark_automatic(&mut command);
-                node.push_deletion(
+                node.push_removal(
                     handle.db,
                     handle.slot,
                     command.as_args(),
+                    || vec![Change::Deleted],
                     &mut self.deletions.commands,
                 );
             }

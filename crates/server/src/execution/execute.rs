@@ -79,6 +79,8 @@ pub(crate) enum Wait {
     MoreSlots,
     /// A precondition of a script.
     Script(script::ParkReason),
+    /// A module's command must take its locks.
+    Module(CommandId),
     /// The proxy client's earlier commands must be forwarded first.
     Forward,
     /// A proxy client's command needs the keys of all shards.
@@ -148,7 +150,21 @@ impl ExecutionContext<'_> {
                 argv,
                 &mut None,
             ),
+            Exec::Module(_) => self.admit_module(id, &info, prepared),
             Exec::Container => self.reject_container(id, argv),
+        }
+    }
+
+    /// The same context with another reply buffer.
+    pub(super) fn with_reply<'r>(&'r mut self, reply: &'r mut Reply) -> ExecutionContext<'r> {
+        ExecutionContext {
+            node: self.node,
+            worker: self.worker,
+            conn: self.conn,
+            admission: self.admission,
+            reply,
+            effects: self.effects,
+            last_tick: self.last_tick,
         }
     }
 

@@ -26,7 +26,7 @@ impl ExecutionContext<'_> {
     pub(super) fn is_held(&self, id: CommandId, info: &CommandInfo, argv: Args<'_>) -> bool {
         let runs_here = match info.exec {
             _ if self.conn.transaction.is_some() => info.flags.contains(Flags::RUNS_QUEUE),
-            Exec::Data(_) => true,
+            Exec::Data(_) | Exec::Module(_) => true,
             // Such a command locks one slot at a time, so its duration predicts nothing.
             Exec::Node(Handler::Async(_) | Handler::ImmediateOrAsync(..)) => {
                 return info.flags.accesses_data() && self.node.barrier.holds(Hold::NotFast);

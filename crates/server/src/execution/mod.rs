@@ -9,6 +9,7 @@ pub(crate) mod backpressure;
 pub(crate) mod batch;
 pub(crate) mod blocking;
 pub(crate) mod call;
+pub(crate) mod command_table;
 pub(crate) mod conn;
 pub(crate) mod data_command;
 pub(crate) mod defrag;

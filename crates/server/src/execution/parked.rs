@@ -58,6 +58,7 @@ pub(crate) async fn wait(
         Wait::Slots => run_multi_slot(batch, buffer, index).await,
         Wait::MoreSlots => run_with_dynamic_slots(batch, buffer, index).await,
         Wait::Script(reason) => run_script(batch, buffer, index, reason).await,
+        Wait::Module(id) => Box::pin(run_module(batch, buffer, index, id)).await,
         Wait::Pause(writes) => {
             // A maintenance notification must precede the pause that it announces.
             deliver_pending(batch.worker);
@@ -172,6 +173,27 @@ async fn run_script(
     let slots = std::mem::take(&mut batch.scratch.slots);
     let argv = prepared.argv(buffer, &spans);
     let result = script::run_parked(batch, &prepared, argv, &slots, reason).await;
+    batch.scratch.spans = spans;
+    batch.scratch.slots = slots;
+    result
+}
+
+async fn run_module(
+    batch: &mut Batch<'_>,
+    buffer: &[u8],
+    index: usize,
+    id: CommandId,
+) -> Result<bool, CloseReason> {
+    let prepared = batch.scratch.group[index];
+    let spans = std::mem::take(&mut batch.scratch.spans);
+    let slots = std::mem::take(&mut batch.scratch.slots);
+    let result = script::module::run_parked(
+        batch,
+        id,
+        prepared.argv(buffer, &spans),
+        slots_of(&prepared, &slots),
+    )
+    .await;
     batch.scratch.spans = spans;
     batch.scratch.slots = slots;
     result

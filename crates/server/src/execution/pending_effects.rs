@@ -10,6 +10,8 @@ type Effect = (DbIndex, OwnedArgs);
 #[derive(Debug, Default)]
 pub(crate) struct PendingEffects {
     commands: Vec<Effect>,
+    /// The ascending indexes of the commands that remove expired data.
+    expirations: Vec<usize>,
     bytes: usize,
 }
 
@@ -21,6 +23,36 @@ impl PendingEffects {
 
     pub(crate) fn extend(&mut self, effects: impl Iterator<Item = Effect>) {
         effects.for_each(|effect| self.push(effect));
+    }
+
+    pub(crate) fn push_expiration(&mut self, effect: Effect) {
+        self.expirations.push(self.len());
+        self.push(effect);
+    }
+
+    /// The commands from index `start` on.
+    pub(crate) fn since(&self, start: usize) -> &[Effect] {
+        &self.commands[start..]
+    }
+
+    fn expirations_since(&self, start: usize) -> &[usize] {
+        &self.expirations[self.expirations.partition_point(|index| *index < start)..]
+    }
+
+    /// Whether any command from `start` on does more than remove expired data.
+    pub(crate) fn has_writes_since(&self, start: usize) -> bool {
+        self.since(start).len() > self.expirations_since(start).len()
+    }
+
+    /// Drops the commands from `start` on, except those that remove expired data.
+    pub(crate) fn keep_expirations_since(&mut self, start: usize) {
+        let kept: Vec<Effect> = self
+            .expirations_since(start)
+            .iter()
+            .map(|index| self.commands[*index].clone())
+            .collect();
+        self.truncate(start);
+        kept.into_iter().for_each(|effect| self.push_expiration(effect));
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -39,6 +71,7 @@ impl PendingEffects {
     pub(crate) fn truncate(&mut self, len: usize) {
         self.bytes -= self.commands.iter().skip(len).map(size).sum::<usize>();
         self.commands.truncate(len);
+        self.expirations.truncate(self.expirations.partition_point(|index| *index < len));
     }
 
     /// The commands, as the replication log takes them.

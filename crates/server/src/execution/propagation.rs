@@ -57,7 +57,7 @@ impl ExecutionContext<'_> {
             self.node.stats.shared.on_expirations(&expired);
         }
         if !self.node.replication.is_propagating() {
-            if !self.admission.role.is_master() {
+            if !self.admission.role.is_master() && !self.admission.is_replay() {
                 self.node.housekeeping.expiry.on_replica.track(self.node, self.conn.db, argv);
             }
             return;
@@ -84,8 +84,9 @@ impl ExecutionContext<'_> {
         let db = self.conn.db;
         if let Some(pending) = &mut self.conn.pending_effects {
             // In a transaction, buffer the effects and append them atomically at the end.
-            pending
-                .extend(expired.into_iter().map(|expiration| (expiration.db, expiration.command)));
+            for expiration in expired {
+                pending.push_expiration((expiration.db, expiration.command));
+            }
             match self.effects.rewritten() {
                 Some(commands) => pending.extend(commands.iter().map(|c| (db, c.clone()))),
                 None if changes > 0 => pending.push((db, argv.into())),

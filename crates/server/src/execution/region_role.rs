@@ -19,7 +19,7 @@ use crate::services::regions::Mode;
 const UNDECIDED: &str =
     "READONLY This region has offered the primary role to the other one, which does not answer";
 const LEAVING: &str =
-    "READONLY This region is leaving, and waits for the other one to acknowledge its writes";
+    "READONLY This region is leaving, and waits for the others to acknowledge its writes";
 const INCOMPLETE: &str = "TRYAGAIN This shard is copying slots from the primary region";
 
 impl Node {
@@ -69,7 +69,7 @@ impl Node {
     }
 
     fn set_membership(&self, membership: Option<Membership>) {
-        let step = |membership: &Membership| (membership.group, membership.phase);
+        let step = |membership: &Membership| (membership.identity(), membership.phase);
         let before = self.regions.active.membership.swap(membership.clone().map(Arc::new));
         if before.as_deref().map(step) == membership.as_ref().map(step) {
             return;

@@ -91,6 +91,8 @@ struct LockRequirements {
     may_suspend: bool,
     /// Whether a command other than a script may discover keys, now or after a script's changes.
     may_discover_keys: bool,
+    /// Whether a module's command needs the multi-slot lock exclusively.
+    has_exclusive_module: bool,
     /// Whether only cluster commands are queued (`redis-cli --cluster fix`).
     only_cluster: bool,
     /// The union of the commands' flags, for admission.
@@ -271,6 +273,7 @@ fn lock_requirements(
         whole_keyspace: false,
         may_suspend: false,
         may_discover_keys: false,
+        has_exclusive_module: false,
         only_cluster: watched.is_empty(),
         flags: Flags::NONE,
         common_flags: Flags::STALE,
@@ -290,6 +293,11 @@ fn lock_requirements(
         if let Exec::Script(invocation) = info.exec {
             flags = script::flags_of(node, invocation, argv, flags);
             needs.may_suspend = true;
+        }
+        if matches!(info.exec, Exec::Module(_)) {
+            needs.may_suspend = true;
+            needs.has_exclusive_module |=
+                script::module::needs_exclusive(node, !indexes.is_empty());
         }
         needs.may_suspend |= registry.may_need_more_slots(*id) && !is_cluster;
         needs.may_suspend |= follows_cross_slot_rules(node, flags);
@@ -453,7 +461,7 @@ impl ExecutionContext<'_> {
             let text = "ERR Command not allowed inside a transaction";
             return self.reject(id, text);
         }
-        let is_data = matches!(info.exec, Exec::Data(_));
+        let is_data = matches!(info.exec, Exec::Data(_) | Exec::Module(_));
         if let Err(error) = self.route_queued(id, argv, info.flags, slots_of(prepared, slots)) {
             return self.reject(id, &error.to_string());
         }
@@ -506,8 +514,8 @@ impl ExecutionContext<'_> {
                     .and_then(|()| self.call_and_propagate(&data, locked))
             }
             Exec::Node(handler) => self.call_queued_node(id, handler, argv, locked),
-            Exec::Script(_) | Exec::Container => {
-                unreachable!("scripts use the suspendable path; containers are not queued")
+            Exec::Script(_) | Exec::Module(_) | Exec::Container => {
+                unreachable!("scripts and modules may suspend; containers are not queued")
             }
         };
         self.finish_queued(id, start, outcome, argv);

@@ -9,6 +9,7 @@ use slotward_commands::{
 use slotward_config::{BufferLimit, BytesOrPercent, Settings};
 use slotward_keyspace::EncodingLimits;
 use slotward_resp::Limits;
+use slotward_types::ModuleTypes;
 
 use crate::platform::machine::Machine;
 use crate::services::eviction::Policy;
@@ -131,6 +132,10 @@ fn data_settings(settings: &Settings, memory_limit: SizeLimit) -> DataSettings {
             list_compress_depth: settings.list_compress_depth as usize,
             stream_node_max_bytes: to_usize(settings.stream_node_max_bytes),
             stream_node_max_entries: to_usize(settings.stream_node_max_entries),
+            module_types: ModuleTypes {
+                find: slotward_modules::find_type,
+                keeps_unknown: settings.module_data == "keep",
+            },
         },
         string_bytes_max: to_usize(settings.proto_max_bulk_len),
         hll_sparse_bytes_max: to_usize(settings.hll_sparse_max_bytes),

@@ -30,7 +30,7 @@ use slotward_topology::SlotMap;
 use slotward_types::Slot;
 
 use crate::cluster::control::{SentinelGroup, SentinelLauncher};
-use crate::execution::call::CommandTable;
+use crate::execution::command_table::CommandTable;
 use crate::execution::in_sync::InSync;
 use crate::execution::script::Scripts;
 use crate::execution::worker::{Inbox, Job, Worker};
@@ -223,7 +223,7 @@ impl Node {
             regions: RegionState::default(),
             verification: Verification::default(),
             persistence: Persistence::new(held_replies.clone()),
-            stats: Stats::new(threads, commands.registry().len()),
+            stats: Stats::new(threads, commands.capacity()),
             observe: Observe::default(),
             commands,
             clients,
@@ -389,11 +389,13 @@ impl Node {
         for mut removal in removed {
             self.regions.mark_automatic(&mut removal.command);
             let slot = slotward_types::slot_of(removal.key());
-            if removal.field_count() == 0 {
-                self.push_deletion(removal.db, slot, removal.command.as_args(), commands);
-            } else {
-                commands.push(removal.db.0, slot, removal.command.as_args());
-            }
+            self.push_removal(
+                removal.db,
+                slot,
+                removal.command.as_args(),
+                || removal.changes(),
+                commands,
+            );
         }
     }
 

@@ -5,19 +5,20 @@
 
 use std::sync::atomic::Ordering;
 
+use slotward_commands::DigestScope;
 use slotward_crdt::{
     Change, EmptyStore, Error, KeyName, Metadata, NOTE_PREFIX, Note, Snapshot, Store,
 };
 use slotward_keyspace::DbIndex;
+use slotward_regions::active::Membership;
 use slotward_replication::{Sequence, attachment_command, attachment_unit, attachments};
 use slotward_resp::{Args, OwnedArgs};
 use slotward_topology::SlotRanges;
-use slotward_types::{Slot, UnixMillis, slot_of};
+use slotward_types::{Epoch, Slot, UnixMillis, slot_of};
 
 use super::Node;
 use crate::platform::clock;
 use crate::services::regions::Mode;
-use crate::services::regions::active::{REGIONS, identity};
 
 /// Metadata may always use this much beyond `maxmemory`, or this fraction of it.
 const METADATA_BYTES_MIN: u64 = 32 << 20;
@@ -122,35 +123,41 @@ impl Node {
         write().unwrap_or_else(|| {
             // The first heartbeat has not opened the slot yet.
             let Some(membership) = active.membership() else { return Vec::new() };
-            let open = Note::Open(SlotRanges::from_iter([slot]), identity(&membership), now);
+            let open = Note::Open(SlotRanges::from_iter([slot]), membership.identity(), now);
             active.metadata().apply(&open);
             [open].into_iter().chain(write().into_iter().flatten()).collect()
         })
     }
 
-    /// Records a deletion that no data command has made. Returns the commands to log with it.
-    pub(crate) fn record_deletion(&self, db: DbIndex, key: &[u8]) -> Vec<OwnedArgs> {
+    /// Records removals that no data command has made. Returns the commands to log with them.
+    pub(crate) fn record_removal(
+        &self,
+        db: DbIndex,
+        key: &[u8],
+        changes: &[Change],
+    ) -> Vec<OwnedArgs> {
         if !self.is_active_region() {
             return Vec::new();
         }
         let name = KeyName { db: db.0, name: key.to_vec() };
-        let change = [(&name, &Change::Deleted)].into_iter();
-        let notes = self.record_changes(slot_of(key), &EmptyStore, change, clock::unix_now());
+        let changes = changes.iter().map(|change| (&name, change));
+        let notes = self.record_changes(slot_of(key), &EmptyStore, changes, clock::unix_now());
         notes.iter().map(note_command).collect()
     }
 
-    /// Adds the command of an expiry or eviction of a key to `out`.
-    pub(crate) fn push_deletion(
+    /// Adds the command of an expiry or eviction to `out`.
+    pub(crate) fn push_removal(
         &self,
         db: DbIndex,
         slot: Slot,
         command: Args<'_>,
+        changes: impl FnOnce() -> Vec<Change>,
         out: &mut Sequence,
     ) {
         if !self.is_active_region() {
             return out.push(db.0, slot, command);
         }
-        let notes = self.record_deletion(db, &command[1]);
+        let notes = self.record_removal(db, &command[1], &changes());
         out.push_transaction(
             db.0,
             slot,
@@ -162,7 +169,7 @@ impl Node {
     pub(crate) fn forget_other_groups(&self) {
         let active = &self.regions.active;
         let Some(metadata) = active.used_metadata() else { return };
-        let own = active.membership().as_deref().map(identity);
+        let own = active.membership().as_deref().map(Membership::identity);
         let is_foreign =
             |slot: &Slot| metadata.clock(*slot).is_some_and(|it| Some(it.identity) != own);
         let foreign: SlotRanges = Slot::all().filter(is_foreign).collect();
@@ -172,12 +179,32 @@ impl Node {
     }
 
     /// Rule 12. Call inside a barrier action, before a new master writes.
-    pub(crate) fn resume_metadata(&self) {
+    pub(crate) fn resume_metadata(&self, epoch: Epoch) {
         let active = &self.regions.active;
         if active.membership().is_some() {
             self.forget_other_groups();
         }
-        self.log_note(Note::Resume(SlotRanges::full(), active.timestamp(clock::unix_now())));
+        // Asking is harmless with one other region. With more, a lost one would hold up the rest.
+        if active.counted().len() <= 2 || !self.was_promoted_in_sync(epoch) {
+            self.log_note(Note::Resume(SlotRanges::full(), active.timestamp(clock::unix_now())));
+        }
+    }
+
+    /// Whether this master has all that its predecessors have sent (rule 1). Any other promotion
+    /// leaves it alone in the in-sync set.
+    fn was_promoted_in_sync(&self, epoch: Epoch) -> bool {
+        let map = self.cluster.slot_map.load();
+        let shard = map.me().and_then(|me| map.topology().shard_of(me));
+        shard.is_some_and(|shard| shard.epoch == epoch && shard.in_sync.members.len() > 1)
+    }
+
+    /// What digests cover on this node.
+    pub(crate) fn digest_scope(&self) -> DigestScope {
+        if self.regions.active.used_metadata().is_some() {
+            DigestScope::Merged
+        } else {
+            DigestScope::Exact
+        }
     }
 
     /// The time up to which keys are deleted in the background (rule 11).
@@ -200,7 +227,9 @@ impl Node {
     pub(crate) fn may_expire_in(&self, slot: Slot, time: UnixMillis) -> bool {
         let clock = || self.regions.active.metadata().clock(slot);
         !self.is_active_region()
-            || clock().is_some_and(|it| it.is_confirmed() && it.expiry_horizon(REGIONS) >= time)
+            || clock().is_some_and(|it| {
+                it.is_confirmed() && it.expiry_horizon(&self.regions.active.counted()) >= time
+            })
     }
 
     /// Whether writes must be refused because metadata piles up. Evicting would not help, since

@@ -123,8 +123,8 @@ impl LoadError {
                 error: RdbError::ModuleValue { .. } | RdbError::ModuleData(_),
                 ..
             } => {
-                " The file stays as it is. `module-data skip` loads the rest and keeps the file under another \
-                 name."
+                " The file stays as it is. Load the module with `loadmodule`. Otherwise, \
+                 `module-data skip` loads the rest and keeps the file under another name."
             }
             _ => "",
         }

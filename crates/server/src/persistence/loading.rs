@@ -22,6 +22,7 @@ use crate::node::Node;
 use crate::persistence::load::{self, ExpiredKeyPolicy, LoadError, LoadProgress, RdbMetadata};
 use crate::persistence::{aof, rollback, saves, snapshot};
 use crate::platform::clock;
+use crate::platform::threads::allow_preemption;
 use crate::services::regions::POSITIONS_AUX;
 
 /// Interval between progress log lines.
@@ -132,6 +133,7 @@ pub(crate) async fn load_rdb(
     let thread_node = node.clone();
     let thread_load = current.clone();
     let spawned = std::thread::Builder::new().name("load".into()).spawn(move || {
+        allow_preemption();
         let live = thread_node.live.load_full();
         let threads = std::thread::available_parallelism().map_or(1, usize::from);
         let keyspace = thread_node.keyspace;

@@ -95,6 +95,11 @@ impl Connection {
         self.outgoing.capacity() == QUEUED_MAX
     }
 
+    /// Whether more has arrived than was received.
+    pub(super) fn has_backlog(&self) -> bool {
+        !self.received.is_empty()
+    }
+
     /// Receives a message. Cancel-safe.
     pub(super) async fn receive<T: DeserializeOwned>(&mut self) -> anyhow::Result<T> {
         loop {

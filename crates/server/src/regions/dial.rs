@@ -132,13 +132,14 @@ pub(super) async fn call_client_port(
     Ok(node.log_in(stream).await?.request_text(words).await?)
 }
 
-async fn open(node: &Node, host: &str, port: u16, hello: &Hello) -> anyhow::Result<Wire> {
-    let mut wire = slotward_tls::connect(Some(&*tls(node)?), host, port).await?;
+/// The first bytes on a connection.
+pub(super) fn greeting(hello: &Hello) -> Vec<u8> {
+    [frame::encode(&VERSION, Codec::None), frame::encode(hello, Codec::None)].concat()
+}
 
-    wire.write_all(
-        &[frame::encode(&VERSION, Codec::None), frame::encode(hello, Codec::None)].concat(),
-    )
-    .await?;
+async fn open(node: &Node, host: &str, port: u16, greeting: &[u8]) -> anyhow::Result<Wire> {
+    let mut wire = slotward_tls::connect(Some(&*tls(node)?), host, port).await?;
+    wire.write_all(greeting).await?;
     wire.flush().await?;
     Ok(wire)
 }
@@ -151,7 +152,7 @@ pub(super) async fn open_member(
 ) -> anyhow::Result<Wire> {
     let opening = async {
         let (host, endpoint) = endpoint_of(node, id).await?;
-        open(node, &host, endpoint.port, &Hello { target: Some(id), from }).await
+        open(node, &host, endpoint.port, &greeting(&Hello { target: Some(id), from })).await
     };
     timeout(IDLE_TIMEOUT, opening).await.ok().context("the connection timed out")?
 }
@@ -198,6 +199,15 @@ pub(super) async fn any(
     addresses: &[String],
     hello: Hello,
 ) -> anyhow::Result<Connection> {
+    any_with(node, addresses, greeting(&hello)).await
+}
+
+/// Like [`any`], with a [`greeting`] that may ask for a relay first.
+pub(super) async fn any_with(
+    node: &Arc<Node>,
+    addresses: &[String],
+    greeting: Vec<u8>,
+) -> anyhow::Result<Connection> {
     let mut attempts = JoinSet::new();
     let mut seen = BTreeSet::new();
     let mut failure = None::<anyhow::Error>;
@@ -205,11 +215,11 @@ pub(super) async fn any(
     loop {
         if let Some(address) = untried.next() {
             let node = node.clone();
-            let hello = hello.clone();
+            let greeting = greeting.clone();
             attempts.spawn_local(async move {
                 let connecting = async {
                     let (host, port) = host_port::parse(&address).context("expected HOST:PORT")?;
-                    let wire = open(&node, host, port, &hello).await?;
+                    let wire = open(&node, host, port, &greeting).await?;
                     confirm(&node, wire).await
                 };
                 let connection =

@@ -35,7 +35,7 @@ pub(super) const NO_SENTINELS: &str = "the node has no sentinels, which regions 
 pub(super) const CHANGED_MEANWHILE: &str =
     "the region's role has changed meanwhile: see slotward cluster regions";
 /// The size of a pair's random ID. JSON readers keep 53 bits of a number.
-const PAIR_ID_BITS: u32 = 53;
+pub(super) const PAIR_ID_BITS: u32 = 53;
 
 /// The arguments of `SLOTWARD FOLLOW`.
 #[derive(Debug, Default)]

@@ -3,12 +3,12 @@
 
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
-use slotward_regions::active::Membership;
+use slotward_regions::active::PairMembership;
 use slotward_regions::{Backfill, Checkpoint, Lineages, Region};
 use slotward_topology::{SharedStateKind, SlotRanges};
 use slotward_types::{Millis, NodeId, ReplId, ReplOffset};
 
-use super::active::protocol::ActiveRequest;
+use super::active::protocol::{ActiveRequest, Envelope, Purpose};
 
 /// The protocol version. A node refuses any other.
 pub(super) const VERSION: u32 = 1;
@@ -55,8 +55,10 @@ pub(super) enum Request {
     Verify(ByteBuf),
     /// See [`ActiveRequest`].
     Active(ActiveRequest),
-    /// Turns the connection into a link to this active region. `()`, then `LinkMessage`s.
-    ActiveLink(Membership),
+    /// [`Request::Attach`] for a link, in merge version 1.
+    AttachV1(PairMembership),
+    /// Dedicates the connection of an active region to one purpose. `()`, then its messages.
+    Attach(Envelope, Purpose),
 }
 
 /// The facts that `follow` checks.

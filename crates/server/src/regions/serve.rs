@@ -8,7 +8,7 @@ use anyhow::{Context, ensure};
 use serde::de::DeserializeOwned;
 use serde_bytes::ByteBuf;
 use slotward_regions::Block;
-use slotward_regions::active::Membership;
+
 use slotward_regions::frame::{self, Decoder, HEADER_BYTES};
 use slotward_tls::Wire;
 use slotward_topology::SharedStateKind;
@@ -17,6 +17,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::{LocalSet, spawn_local};
 use tokio::time::timeout;
 
+use super::active::protocol::{Envelope, Purpose, RELAY};
 use super::connection::{Connection, IDLE_TIMEOUT};
 use super::master::Master;
 use super::protocol::{Hello, Request, VERSION};
@@ -85,7 +86,7 @@ async fn serve(node: Arc<Node>, socket: TcpStream, handshake: Rc<()>) -> anyhow:
         Ok(None) => {
             let mut connection = Connection::new(&node, wire);
             match handle_requests(&node, &mut connection).await {
-                Ok(peer) => active::adopt_link(&node, connection, peer),
+                Ok((envelope, purpose)) => active::attach(&node, connection, envelope, purpose),
                 Err(error) => connection.close_with(&error).await,
             }
         }
@@ -106,6 +107,9 @@ async fn read_exact<T: DeserializeOwned>(wire: &mut Wire) -> anyhow::Result<T> {
 /// Reads the hello. Returns a connection to its target, unless that is this node.
 async fn route(node: &Arc<Node>, wire: &mut Wire) -> anyhow::Result<Option<Wire>> {
     let version: u32 = read_exact(wire).await?;
+    if version == RELAY {
+        return active::route::open_relay(node, read_exact(wire).await?).await.map(Some);
+    }
     ensure!(
         version == VERSION,
         "the node speaks version {VERSION} of the region protocol, not {version}"
@@ -143,7 +147,7 @@ async fn relay(client: Wire, target: Wire) {
 async fn handle_requests(
     node: &Arc<Node>,
     connection: &mut Connection,
-) -> anyhow::Result<Membership> {
+) -> anyhow::Result<(Envelope, Purpose)> {
     connection.reply(&()).await?;
     loop {
         match connection.receive().await? {
@@ -182,7 +186,8 @@ async fn handle_requests(
                 Err(error)
             }
             Request::Active(request) => active::reply(node, connection, request).await,
-            Request::ActiveLink(peer) => return Ok(peer),
+            Request::AttachV1(from) => return Ok((from.into(), Purpose::Link)),
+            Request::Attach(envelope, purpose) => return Ok((envelope, purpose)),
             Request::Copy(follower, slots) => {
                 copy::send(Master::new(node)?, connection, &follower, &slots).await
             }

@@ -10,6 +10,7 @@ use slotward_types::NodeId;
 use slotward_verify::{Member, Request, Response, decode, encode};
 use tokio::time::timeout;
 
+use super::active::route::{Destination, peer_named};
 use super::status::PEER_TIMEOUT;
 use super::{dial, members, pairing, protocol};
 use crate::cluster::control;
@@ -35,14 +36,23 @@ pub(crate) async fn handle(node: &Arc<Node>, request: &[u8]) -> anyhow::Result<V
 }
 
 /// Has a node of the other region handle an encoded request. `None` selects any master.
+/// `region` chooses among active regions.
 pub(crate) async fn relay(
     node: &Arc<Node>,
     target: Option<NodeId>,
+    region: Option<&str>,
     request: &[u8],
 ) -> anyhow::Result<Vec<u8>> {
+    let own = super::active::committed(node);
+    let mut destination = None;
+    if let Some(own) = &own {
+        destination.insert(Destination::new(node, own, peer_named(own, region)?.id)).target =
+            target;
+    }
+    let limit = destination.as_ref().map_or(PEER_TIMEOUT, Destination::time_limit);
     let connecting = async {
-        if let Some(own) = super::active::committed(node) {
-            return super::active::connect(node, &own, target, None).await;
+        if let Some(destination) = destination {
+            return destination.connect().await;
         }
         let region = pairing::committed(node).context(pairing::NO_REGION)?;
         match target {
@@ -51,7 +61,7 @@ pub(crate) async fn relay(
         }
     };
     let mut connection =
-        timeout(PEER_TIMEOUT, connecting).await.ok().context("the connection timed out")??;
+        timeout(limit, connecting).await.ok().context("the connection timed out")??;
     let response: ByteBuf = connection
         .call(&protocol::Request::Verify(ByteBuf::from(request)))
         .await

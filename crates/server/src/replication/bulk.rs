@@ -14,7 +14,7 @@ use slotward_replication::{Payload, PayloadProgress};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::node::Node;
-use crate::platform::threads::{Yielder, lowest_priority};
+use crate::platform::threads::{Yielder, allow_preemption};
 use crate::replication::follower::LinkError;
 
 /// Bytes per system call. Small, because the kernel might not preempt a system call.
@@ -36,7 +36,7 @@ impl RdbSender {
         let (chunks, chunk_rx) = mpsc::channel(1);
         let (mut result_tx, outcome) = oneshot::channel();
         std::thread::Builder::new().name("bulk".into()).spawn(move || {
-            lowest_priority();
+            allow_preemption();
             let result = write_all(&socket, chunk_rx, &mut result_tx, stall_timeout);
             // The receiver is gone if the link has closed.
             let _sent = result_tx.send(result);

@@ -11,7 +11,7 @@ use crate::node::live::LiveSettings;
 use crate::persistence::load::{
     self, ExpiredKeyPolicy, LoadError, LoadProgress, RdbMetadata, STREAM_DB_AUX,
 };
-use crate::platform::threads::lowest_priority;
+use crate::platform::threads::allow_preemption;
 use crate::services::regions::POSITIONS_AUX;
 
 /// Number of loader threads. Few, because the old data is still being served.
@@ -48,9 +48,8 @@ pub(crate) fn start(
 ) -> io::Result<LoadReceiver> {
     let (result_tx, outcome) = oneshot::channel();
     std::thread::Builder::new().name("load".into()).spawn(move || {
-        // Helper threads inherit the low priority. A master on the same machine may be serving
-        // clients.
-        lowest_priority();
+        // The shard has one copy fewer until the load ends, so it keeps its normal priority.
+        allow_preemption();
         let source = ChunkReader { next, chunk: Vec::new(), position: 0 };
         // The receiver is gone if the replication target changed.
         let _sent = result_tx.send(load(keyspace, &live, source));

@@ -6,6 +6,7 @@ use std::time::Instant;
 
 use anyhow::ensure;
 use parking_lot::Mutex;
+use slotward_commands::DigestScope;
 use slotward_crdt::Clock;
 use slotward_keyspace::{
     DbIndex, EntryRef, LargeEntry, SnapshotId, SnapshotSink, WalkCursor, WalkStep,
@@ -69,6 +70,7 @@ impl Job {
     fn begin(node: &Arc<Node>, mark: Mark) -> Job {
         let sink = Arc::new(Sink {
             summary: Mutex::new(Summary::new(mark.slots.clone(), positions(node, &mark))),
+            scope: node.digest_scope(),
             mark,
             large_entries: Mutex::default(),
             pressure: node.persistence.pressure.clone(),
@@ -137,6 +139,7 @@ fn positions(node: &Node, mark: &Mark) -> BTreeMap<Slot, Position> {
 /// Receives entries from the scan, and from writers that are about to modify them.
 struct Sink {
     mark: Mark,
+    scope: DigestScope,
     summary: Mutex<Summary>,
     large_entries: Mutex<Vec<(LargeEntry, PendingEntry)>>,
     pressure: Arc<Pressure>,
@@ -148,7 +151,7 @@ impl Sink {
         self.pressure.record_progress();
         let entries = std::mem::take(&mut *self.large_entries.lock());
         for (entry, _pending) in entries {
-            if let Some(key) = KeyDigest::of_large_entry(&self.mark, entry) {
+            if let Some(key) = KeyDigest::of_large_entry(&self.mark, self.scope, entry) {
                 self.summary.lock().add(key);
             }
             self.pressure.record_progress();
@@ -159,7 +162,7 @@ impl Sink {
 impl SnapshotSink for Sink {
     fn group(&self, db: DbIndex, entries: &mut dyn Iterator<Item = EntryRef<'_>>) {
         for entry in entries.filter(|entry| self.mark.slots.contains(slot_of(entry.key))) {
-            if let Some(key) = KeyDigest::of_entry(&self.mark, db, &entry) {
+            if let Some(key) = KeyDigest::of_entry(&self.mark, self.scope, db, &entry) {
                 self.summary.lock().add(key);
             }
         }

@@ -80,7 +80,11 @@ pub(crate) struct Proxy {
 impl Proxy {
     #[inline]
     pub(crate) fn policy(&self, registry: &Registry, id: CommandId) -> Policy {
-        self.policies.get_or_init(|| registry.ids().map(|id| Policy::of(registry, id)).collect())
+        if !registry.is_built_in(id) {
+            return Policy::of(registry, id);
+        }
+        self.policies
+            .get_or_init(|| registry.built_in_ids().map(|id| Policy::of(registry, id)).collect())
             [id.index()]
     }
 

@@ -6,7 +6,8 @@ use slotward_crdt::{Change, KeyName, Kind, Name, Note, Precedence, Store, Timest
 use slotward_types::{UnixMillis, tag_of};
 
 use super::World;
-use super::data::encode;
+use super::data::{Data, encode};
+use super::members::Seat;
 use super::shard::SLOT;
 use super::spec::{Action, Write};
 
@@ -15,57 +16,98 @@ pub(super) fn keys() -> [KeyName; 2] {
 }
 
 /// A transaction on one key.
-struct Transaction<'w> {
-    world: &'w mut World,
-    region: usize,
-    key: KeyName,
+pub(super) struct Transaction<'w> {
+    pub(super) world: &'w mut World,
+    pub(super) region: usize,
+    pub(super) key: KeyName,
     notes: Vec<Note>,
 }
 
+/// What happens to an element or, without a name, to the whole key.
+type Step = (Option<Name>, Action);
+
 impl Transaction<'_> {
-    /// Performs the actions, which are what `change` stands for.
-    fn run(&mut self, change: &Change, actions: &[(Option<Name>, Action)]) {
-        let now = Timestamp::at(self.world.time_in(self.region));
-        let shard = &mut self.world.shards[self.region];
-        let data = Rc::make_mut(&mut shard.data);
+    pub(super) fn data(&self) -> &Data {
+        &self.world.shards[self.region].data
+    }
+
+    pub(super) fn data_mut(&mut self) -> &mut Data {
+        Rc::make_mut(&mut self.world.shards[self.region].data)
+    }
+
+    pub(super) fn number(&self, name: &Name) -> Option<f64> {
+        self.data().number(&self.key, name)
+    }
+
+    /// An expiry time in the near future.
+    pub(super) fn any_time(&mut self) -> f64 {
+        (self.world.time_in(self.region).0 + 30 + self.world.random.below(700) as i64) as f64
+    }
+
+    /// Changes the data.
+    pub(super) fn perform(&mut self, actions: &[Step]) {
+        let key = self.key.clone();
         for (name, action) in actions {
             let Some(name) = name else {
-                data.delete(&self.key);
+                self.data_mut().delete(&key);
                 continue;
             };
             let number = match *action {
                 Action::Assign(number, _) => Some(number).filter(|number| number.is_finite()),
-                Action::Add(number) => Some(data.number(&self.key, name).unwrap_or(0.0) + number),
+                Action::Add(number) => Some(self.number(name).unwrap_or(0.0) + number),
                 Action::Remove => None,
             };
-            data.set(&self.key, name, number.map(|number| encode(name.kind, number)));
+            self.data_mut().set(&key, name, number.map(|number| encode(name.kind, number)));
         }
-        // Before the region joins, its writes have no metadata.
-        let notes = shard.metadata.write(SLOT, data, [(&self.key, change)], now);
-        self.notes.extend(notes.into_iter().flatten());
+    }
+
+    /// Changes the metadata, and returns the last version. Before the region joins, there is none.
+    pub(super) fn record(&mut self, changes: &[Change]) -> Version {
+        let now = Timestamp::at(self.world.time_in(self.region));
+        let shard = &self.world.shards[self.region];
+        let changes = changes.iter().map(|change| (&self.key, change));
+        self.notes
+            .extend(shard.metadata.write(SLOT, &*shard.data, changes, now).into_iter().flatten());
         let time = shard.metadata.clock(SLOT).map(|clock| clock.vector[shard.id]);
-        let version = Version { time: time.unwrap_or_default(), region: shard.id };
+        Version { time: time.unwrap_or_default(), region: shard.id }
+    }
+
+    /// Tells the specification.
+    pub(super) fn specify(&mut self, actions: &[Step], version: Version) {
+        let knowledge = Rc::make_mut(&mut self.world.shards[self.region].knowledge);
         for (name, action) in actions.iter().cloned() {
-            let write = Write { key: self.key.clone(), name, action, version };
-            Rc::make_mut(&mut shard.knowledge).add(&mut self.world.writes, write);
+            knowledge.add(
+                &mut self.world.writes,
+                Write { key: self.key.clone(), name, action, version },
+            );
         }
+    }
+
+    /// Performs the actions, which are what the changes stand for.
+    pub(super) fn run(&mut self, changes: &[Change], actions: &[Step]) {
+        self.perform(actions);
+        let version = self.record(changes);
+        self.specify(actions, version);
     }
 
     fn kind(&self) -> Option<Kind> {
-        self.world.shards[self.region].data.shape(&self.key).map(|(kind, _)| kind)
+        self.data().kind(&self.key)
     }
 
     fn delete(&mut self) {
-        self.run(&Change::Deleted, &[(None, Action::Remove)]);
+        self.run(&[Change::Deleted], &[(None, Action::Remove)]);
     }
 
-    fn assign(&mut self, name: Name, number: f64, precedence: Precedence) {
+    pub(super) fn assign(&mut self, name: Name, number: f64, precedence: Precedence) {
         let change = Change::Assigned(name.clone(), precedence);
-        self.run(&change, &[(Some(name), Action::Assign(number, precedence))]);
+        self.run(&[change], &[(Some(name), Action::Assign(number, precedence))]);
     }
 
-    fn remove(&mut self, name: Name) {
-        self.run(&Change::Removed(name.clone()), &[(Some(name), Action::Remove)]);
+    /// Removes elements, and members with their TTLs.
+    pub(super) fn remove(&mut self, names: &[Name]) {
+        let changes: Vec<_> = names.iter().cloned().map(Change::Removed).collect();
+        let all = names.iter().cloned().chain(names.iter().filter_map(Name::partner));
+        self.run(&changes, &Vec::from_iter(all.map(|name| (Some(name), Action::Remove))));
     }
 
     fn commit(self) {
@@ -86,83 +128,43 @@ impl World {
         let now = self.time_in(region);
         let key = keys()[self.random.below(2) as usize].clone();
         let is_expired = self.expired_at(region, &key, now).is_some();
-        let shape = self.shards[region].data.shape(&key).filter(|_| !is_expired);
-        let exists = shape.is_some();
         let always_ttl = self.plan.always_ttl;
+        let has_ttl = always_ttl || self.random.chance(400);
+        let command = self.random.below(self.plan.commands_per_deletion);
+        let new_kind = self.random.one_of(&self.plan.kinds);
 
-        let random = &mut self.random;
-        let command = random.below(12);
-        let is_large = random.chance(500);
-        let new_kind =
-            random.one_of(&[Kind::String, Kind::Set, Kind::SortedSet, Kind::SortedSet, Kind::Hash]);
-        let kind = shape.filter(|_| command != 0).map_or(new_kind, |(kind, _)| kind);
-        let name = match kind {
-            Kind::String => Name::STRING,
-            _ => Name::new(kind, &[random.below(2) as u8]),
-        };
-        let mut number = random.below(90) as f64 - 30.0;
-        let mut precedence = Precedence::Latest;
-        if kind == Kind::SortedSet {
-            number *= 0.1;
-            precedence =
-                random.one_of(&[Precedence::Latest, Precedence::Highest, Precedence::Lowest]);
-        } else if kind == Kind::Set {
-            number = 0.0;
-        }
-        let expiry = if always_ttl || random.chance(400) {
-            (now.0 + 30 + random.below(700) as i64) as f64
-        } else {
-            f64::INFINITY
-        };
-
-        let mut transaction = self.begin(region, key.clone());
+        let mut transaction = self.begin(region, key);
+        let expiry = if has_ttl { transaction.any_time() } else { f64::INFINITY };
         if is_expired {
             transaction.delete();
         }
-        let old = transaction.world.shards[region].data.value(&key, &name);
+        let kind = transaction.kind();
         match command {
-            0 => {
-                let assign =
-                    |name, number| (Some(name), Action::Assign(number, Precedence::Latest));
-                let mut actions = vec![
-                    (None, Action::Remove),
-                    assign(name, number),
-                    assign(Name::EXPIRY, expiry),
-                ];
-                if kind != Kind::String && is_large {
-                    actions.push(assign(Name::new(kind, b"untouched"), number));
-                }
-                transaction.run(&Change::Replaced, &actions);
-            }
-            4..=8 if kind != Kind::Set => {
-                let change = Change::Incremented(name.clone(), old);
-                transaction.run(&change, &[(Some(name), Action::Add(number))]);
-            }
-            1..=8 => transaction.assign(name, number, precedence),
-            9 if old.is_some() && kind != Kind::String => {
-                transaction.remove(name);
+            0 => transaction.replace(new_kind, expiry),
+            1 if kind.is_some() => transaction.delete(),
+            2 if kind.is_some() => transaction.assign(Name::EXPIRY, expiry, Precedence::Latest),
+            _ => {
+                transaction.change(kind.unwrap_or(new_kind));
                 if transaction.kind().is_none() {
-                    transaction.remove(Name::EXPIRY);
+                    transaction.remove(&[Name::EXPIRY]);
+                } else if always_ttl && kind.is_none() {
+                    transaction.assign(Name::EXPIRY, expiry, Precedence::Latest);
                 }
             }
-            10 if exists => transaction.delete(),
-            11 if exists => transaction.assign(Name::EXPIRY, expiry, Precedence::Latest),
-            _ => {}
-        }
-        if always_ttl && !exists && transaction.kind().is_some() {
-            transaction.assign(Name::EXPIRY, expiry, Precedence::Latest);
         }
         transaction.commit();
     }
 
     /// Deletes the keys whose TTL no region can still have extended in time.
     pub(super) fn expire(&mut self, region: usize) -> Result<(), String> {
-        let horizon = self.shards[region].clock().expiry_horizon(&self.members);
+        let horizon = self.shards[region].clock().expiry_horizon(&self.shards[region].counted);
         for key in keys() {
             let now = horizon.min(self.time_in(region));
             let Some(at) = self.expired_at(region, &key, now) else { continue };
             let known = &self.shards[region].knowledge.known;
-            for other in self.members.iter().map(|id| &self.shards[id.index()]) {
+            // A region that has joined later may have written before it was counted.
+            for other in self.member_shards().filter(|it| it.seats[it.id.index()] == Seat::Live(0))
+            {
                 let is_missed = |id: usize| {
                     let write = &self.writes[id];
                     let is_timely = (write.version.time.millis().0 as f64) < at;

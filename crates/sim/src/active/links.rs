@@ -1,6 +1,6 @@
 //! The links between masters. A link whose source has failed still delivers what it had sent.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::rc::Rc;
 
 use slotward_crdt::{
@@ -8,6 +8,7 @@ use slotward_crdt::{
 };
 
 use super::clients::keys;
+use super::repairs::Repairs;
 use super::shard::{SLOT, slots};
 use super::spec::{Action, Knowledge, Write};
 use super::{Report, World};
@@ -18,7 +19,8 @@ const WINDOW: usize = 4;
 pub(super) struct Link {
     pub(super) id: LinkId,
     pub(super) source: usize,
-    source_epoch: u64,
+    /// Of the source and the target.
+    sessions: [u64; 2],
     pub(super) target: usize,
     target_epoch: u64,
     sender: Sender,
@@ -28,19 +30,22 @@ pub(super) struct Link {
 
 impl World {
     fn has_source(&self, link: &Link) -> bool {
-        self.shards[link.source].epoch == link.source_epoch
+        [link.source, link.target].map(|end| self.shards[end].session) == link.sessions
     }
 
     pub(super) fn connect(&mut self, target: usize, source: usize) {
         let exists =
             |link: &Link| link.target == target && link.source == source && self.has_source(link);
-        if source == target || self.links.iter().any(exists) {
+        if source == target
+            || !self.know_each_other(source, target)
+            || self.links.iter().any(exists)
+        {
             return;
         }
         self.links.push(Link {
             id: LinkId(self.now as u64),
             source,
-            source_epoch: self.shards[source].epoch,
+            sessions: [source, target].map(|end| self.shards[end].session),
             target,
             target_epoch: self.shards[target].epoch,
             sender: Sender::new(self.shards[target].id, &self.shards[source].metadata),
@@ -91,7 +96,7 @@ impl World {
                 &slots(),
                 &target.metadata,
                 &target.recovery,
-                &self.members,
+                &target.counted,
             );
             if let Some(subscription) = subscription {
                 target.wait_replicated();
@@ -152,7 +157,7 @@ impl World {
         let now = Timestamp::at(self.time_in(region));
         let shard = &mut self.shards[region];
         let before = shard.clock();
-        let loss = shard.recovery.loss(SLOT, &before, &self.members);
+        let loss = shard.recovery.loss(SLOT, &before, &shard.counted);
         let mut edits = Vec::new();
         let emit = &mut |edit| edits.push(edit);
         let merged = shard.metadata.merge(delta, &*shard.data, loss, now, emit);
@@ -171,21 +176,47 @@ impl World {
         knowledge.merge(theirs);
 
         let version = Version { time: shard.clock().vector[shard.id], region: shard.id };
+        let stable = shard.clock().progress.stable;
         let recent = match loss {
-            Some(loss) => self.repeat_removals(region, theirs, loss.received, &mut knowledge),
+            Some(loss) => {
+                self.repeat_removals(region, theirs, loss.received.max(stable), &mut knowledge)
+            }
             None => Vec::new(),
         };
         let sides = [(theirs, &*own), (&*own, theirs)];
         // What a copy replaces is not merged at all.
         let sides = &sides[..if delta.is_copy() { 1 } else { 2 }];
-        for key in &keys() {
-            knowledge.remove_outlived(&self.writes, key, sides, merged.outlived.contains(key))?;
+        let known = sides.iter().flat_map(|(old, _)| old.values(&self.writes).into_keys());
+        let expiries =
+            known.filter(|(_, name)| name.kind.is_expiry()).chain(merged.outlived.clone());
+        for expiry @ (key, name) in &BTreeSet::from_iter(expiries) {
+            if *name == Name::EXPIRY || !merged.outlived.contains(&(key.clone(), Name::EXPIRY)) {
+                knowledge.remove_outlived(
+                    &self.writes,
+                    expiry,
+                    sides,
+                    merged.outlived.contains(expiry),
+                )?;
+            }
         }
-        knowledge.resolve(&self.writes);
-        knowledge.repeated.extend(recent.into_iter().map(|id| (id, version)));
-        self.restore_ttls(region, [&own, theirs], version, &mut knowledge)?;
-
         let shard = &mut self.shards[region];
+        let mut repairs = Repairs {
+            writes: &mut self.writes,
+            merged: &mut knowledge,
+            sides: [&own, theirs],
+            is_copy: delta.is_copy(),
+            version,
+        };
+        keys().iter().for_each(|key| repairs.unite_sketches(key));
+        repairs.merged.resolve(repairs.writes);
+        repairs.merged.repeated.extend(recent.into_iter().map(|id| (id, version)));
+        repairs.restore_parents();
+        repairs.follow_ttls(&shard.data)?;
+        let lacks_ttl =
+            |key| shard.data.kind(key).is_some() && shard.data.value(key, &Name::EXPIRY).is_none();
+        if self.plan.always_ttl && shard.data.keys(SLOT).iter().any(lacks_ttl) {
+            return Err("a key has lost its TTL".to_owned());
+        }
 
         knowledge.check(&self.writes, &shard.data)?;
         shard.knowledge = Rc::new(knowledge);
@@ -217,39 +248,14 @@ impl World {
             };
             let precedes = version.region == shard.id
                 || (version.time <= acknowledged && is_in_later_run != Some(true));
-            if precedes && recent.iter().any(|other| self.writes[*other].overwrites(write)) {
+            let is_sketch =
+                |write: &Write| matches!(write.action, Action::Assign(_, Precedence::Union));
+            let removes =
+                |other: &Write| other.overwrites(write) && !(is_sketch(other) && is_sketch(write));
+            if precedes && recent.iter().any(|other| removes(&self.writes[*other])) {
                 merged.removed.insert(id);
             }
         }
         recent
-    }
-
-    /// Rule 10: data whose TTL was deleted may get back the one that either side had.
-    fn restore_ttls(
-        &mut self,
-        region: usize,
-        sides: [&Knowledge; 2],
-        version: Version,
-        merged: &mut Knowledge,
-    ) -> Result<(), String> {
-        let shard = &self.shards[region];
-        let expected = merged.values(&self.writes);
-        for key in keys().into_iter().filter(|key| shard.data.shape(key).is_some()) {
-            let at = shard.data.number(&key, &Name::EXPIRY).unwrap_or(f64::INFINITY);
-            if self.plan.always_ttl && at.is_infinite() {
-                return Err("a key has lost its TTL".to_owned());
-            }
-            let address = (key.clone(), Name::EXPIRY);
-            let had_it = |side: &&Knowledge| side.values(&self.writes).get(&address) == Some(&at);
-            let is_missing = !expected.contains_key(&address);
-            if at.is_finite() && is_missing && sides.iter().any(had_it) {
-                let action = Action::Assign(at, Precedence::Latest);
-                merged.add(
-                    &mut self.writes,
-                    Write { key, name: Some(Name::EXPIRY), action, version },
-                );
-            }
-        }
-        Ok(())
     }
 }

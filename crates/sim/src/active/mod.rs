@@ -1,20 +1,26 @@
-//! Active-active replication of one slot in two or three regions.
+//! Active-active replication of one slot in two to five regions.
 //!
 //! Regions join a founder that has data, and write from their first moment. Links stall and break,
-//! masters fail over, slots move, shards restart from old files or none, clocks are wrong, and a
-//! region is removed. Each merge is compared with the specification. At the end, all regions must
+//! masters fail over, slots move, shards restart from old files or none, clocks are wrong, and
+//! regions are removed and join again.
+//!
+//! Each merge is compared with the specification. At the end, all regions must
 //! have identical data and no records.
 
 mod clients;
+mod commands;
 mod data;
 mod links;
+mod members;
+mod repairs;
 mod shard;
 mod spec;
 
-use slotward_crdt::{CLOCK_SKEW_MS_MAX, RegionId, Timestamp};
+use slotward_crdt::{CLOCK_SKEW_MS_MAX, Kind, RegionId, Timestamp};
 use slotward_types::UnixMillis;
 
 use self::links::Link;
+use self::members::{Seat, regions};
 use self::shard::{SLOT, Shard, slots};
 use self::spec::Write;
 use crate::Random;
@@ -23,6 +29,16 @@ use crate::Random;
 const SKEW_MAX: u64 = 120;
 /// The error of a wrong clock.
 const WRONG_CLOCK_MS: i64 = 20 * CLOCK_SKEW_MS_MAX;
+const KINDS: [Kind; 8] = [
+    Kind::String,
+    Kind::Set,
+    Kind::SortedSet,
+    Kind::SortedSet,
+    Kind::Hash,
+    Kind::Json,
+    Kind::List,
+    Kind::Stream,
+];
 /// The steps without faults in which the regions must converge.
 const QUIET_STEPS_MAX: u64 = 3000;
 
@@ -37,6 +53,7 @@ pub struct Report {
     moves: u64,
     losses: u64,
     removals: u64,
+    joins: u64,
 }
 
 /// What a run consists of. Rates are per mille and step.
@@ -44,18 +61,21 @@ struct Plan {
     steps: u64,
     /// Whether every key has a TTL, as with sessions or rate limiters.
     always_ttl: bool,
+    /// The types of new keys.
+    kinds: Vec<Kind>,
+    commands_per_deletion: u64,
     commands: u64,
     failovers: u64,
     moves: u64,
     losses: u64,
-    removals: u64,
+    membership_changes: u64,
 }
 
 struct World {
     random: Random,
     plan: Plan,
     now: i64,
-    members: Vec<RegionId>,
+    seats: Vec<Seat>,
     shards: Vec<Shard>,
     links: Vec<Link>,
     /// Sources and targets between which nothing arrives.
@@ -76,23 +96,30 @@ pub fn run(seed: u64, report: &mut Report) -> Result<(), String> {
 impl World {
     fn new(seed: u64) -> World {
         let mut random = Random::new(seed);
-        let members: Vec<_> = RegionId::all().take(random.one_of(&[2, 3])).collect();
+        let mut seats = vec![Seat::Live(0); random.one_of(&[2, 2, 3, 3, 3, 4])];
+        seats.extend(random.chance(400).then_some(Seat::Vacant));
         let plan = Plan {
             steps: 200 + random.below(500),
             always_ttl: random.chance(300),
+            kinds: (0..=random.below(4)).map(|_| random.one_of(&KINDS)).collect(),
+            commands_per_deletion: random.one_of(&[12, 12, 60]),
             commands: 30 + random.below(350),
             failovers: random.one_of(&[0, 4, 15]),
             moves: random.one_of(&[0, 0, 30]),
             losses: random.one_of(&[0, 0, 6, 25]),
-            removals: random.one_of(&[0, 0, 5]),
+            membership_changes: random.one_of(&[0, 6, 25]),
         };
         World {
-            wrong_clock: (plan.losses == 0 && random.chance(30)).then_some(0),
+            wrong_clock: (plan.losses + plan.membership_changes == 0 && random.chance(30))
+                .then_some(0),
             random,
             plan,
             now: 1000,
-            shards: members.iter().map(|id| Shard::new(*id)).collect(),
-            members,
+            shards: RegionId::all()
+                .take(seats.len())
+                .map(|id| Shard::new(id, seats.clone()))
+                .collect(),
+            seats,
             links: Vec::new(),
             cuts: Vec::new(),
             writes: Vec::new(),
@@ -105,7 +132,7 @@ impl World {
     }
 
     fn any_member(&mut self) -> usize {
-        self.random.one_of(&self.members).index()
+        self.random.one_of(&regions(&self.seats, |seat| seat != Seat::Vacant)).index()
     }
 
     fn run(&mut self, report: &mut Report) -> Result<(), String> {
@@ -113,7 +140,7 @@ impl World {
             self.run_command(RegionId::FOUNDER.index());
         }
         for region in 0..self.shards.len() {
-            self.change_master(region, self.shards[region].end());
+            self.change_master(region, self.shards[region].end(), true);
             self.shards[region].saved = self.shards[region].replicated;
         }
         for _ in 0..self.plan.steps {
@@ -126,6 +153,9 @@ impl World {
             }
             self.step(true, report)?;
             self.inject_fault(report);
+            if self.random.chance(self.plan.losses / 12) {
+                self.lose_data_twice(report)?;
+            }
         }
         self.cuts.clear();
         if self.wrong_clock.take().is_some() {
@@ -151,7 +181,7 @@ impl World {
         if self.random.chance(600) {
             let notes = shard.metadata.heartbeat(
                 &slots(),
-                &self.members,
+                &shard.counted,
                 &mut shard.recovery,
                 Timestamp::at(now),
             );
@@ -168,13 +198,16 @@ impl World {
             return Err("a wrong clock has spread to another region".to_owned());
         }
         self.expire(region)?;
+        if self.random.chance(100) {
+            self.spread_membership(region);
+        }
         self.step_links(is_faulty, report)
     }
 
-    fn change_master(&mut self, region: usize, len: usize) {
+    fn change_master(&mut self, region: usize, len: usize, may_lack_data: bool) {
         self.shards[region].skew = self.random.below(SKEW_MAX) as i64;
         let now = Timestamp::at(self.time_in(region));
-        self.shards[region].change_master(len, now);
+        self.shards[region].change_master(len, may_lack_data, now);
     }
 
     fn inject_fault(&mut self, report: &mut Report) {
@@ -186,13 +219,13 @@ impl World {
                 self.cuts.push(cut);
             }
         }
-        let is_confirmed = |id: &RegionId| self.shards[id.index()].clock().is_confirmed();
-        let are_all_confirmed = self.members.iter().all(is_confirmed);
+
         let shard = &mut self.shards[region];
         if self.random.chance(self.plan.failovers) {
             let extra = self.random.below((shard.end() - shard.replicated) as u64 + 1);
             let len = shard.replicated + extra as usize;
-            self.change_master(region, len);
+            let may_lack_data = self.random.chance(500);
+            self.change_master(region, len, may_lack_data);
             report.failovers += 1;
         } else if self.random.chance(self.plan.moves) {
             if shard.advance_move() {
@@ -200,62 +233,75 @@ impl World {
                 report.moves += 1;
             }
         } else if self.random.chance(self.plan.losses) {
-            // Two regions may lose data at the same time. Of three, one does at a time.
-            if self.shards.len() == 2 || are_all_confirmed {
-                self.lose_data(region);
-                report.losses += 1;
-            }
-        } else if self.random.chance(self.plan.removals)
-            && self.members.len() > 2
-            && are_all_confirmed
-        {
-            self.remove(region);
-            report.removals += 1;
+            self.lose_data(region);
+            report.losses += 1;
+        } else if self.random.chance(self.plan.membership_changes) {
+            self.change_membership(report);
         }
     }
 
     fn lose_data(&mut self, region: usize) {
-        if self.shards.len() > 2 {
-            self.shards.iter_mut().for_each(|shard| shard.replicated = shard.end());
-        }
         // A restart takes longer than clocks differ.
         self.now += SKEW_MAX as i64;
         self.shards[region].has_lost_data = true;
         let len = if self.random.chance(200) { 0 } else { self.shards[region].saved };
-        self.change_master(region, len);
+        self.change_master(region, len, true);
+        // A replica enters the new in-sync set only once it has the log so far.
+        self.shards[region].replicated = self.shards[region].end();
     }
 
-    fn remove(&mut self, region: usize) {
-        for link in self.links.iter().filter(|link| link.source == region) {
-            self.shards[link.target].receivers[region].close(link.id);
+    /// A write that one region has lost passes from a second to a third, after the third has reported.
+    /// The second then loses it too. Independent faults hardly ever line up like this.
+    fn lose_data_twice(&mut self, report: &mut Report) -> Result<(), String> {
+        const STEPS_PER_STAGE: usize = 50;
+        let members: Vec<usize> = self.members().into_iter().map(RegionId::index).collect();
+        let [first, second, third] = members[..] else { return Ok(()) };
+        let saved: Vec<usize> = self.shards.iter().map(|shard| shard.replicated).collect();
+        self.run_command(first);
+        let stages = [
+            (vec![(first, third), (second, third)], Some(first)),
+            (vec![(first, second), (second, third)], None),
+            (vec![(first, second)], Some(second)),
+        ];
+        for (cuts, loser) in stages {
+            self.cuts = cuts;
+            (0..STEPS_PER_STAGE).try_for_each(|_| self.step(false, report))?;
+            if let Some(loser) = loser {
+                self.shards[loser].saved = saved[loser];
+                self.lose_data(loser);
+                report.losses += 1;
+            }
         }
-        self.shards.iter_mut().for_each(|shard| shard.replicated = shard.end());
-        self.shards[region].epoch += 1;
-        self.members.retain(|id| id.index() != region);
-        self.plan.losses = 0;
+        self.cuts.clear();
+        Ok(())
     }
 
     fn member_shards(&self) -> impl Iterator<Item = &Shard> {
-        self.members.iter().map(|id| &self.shards[id.index()])
+        self.members().into_iter().map(|id| &self.shards[id.index()])
     }
 
     fn is_settled(&self) -> bool {
-        let vector = self.shards[self.members[0].index()].clock().vector;
-        self.member_shards().all(|shard| {
-            let clock = shard.clock();
-            clock.is_confirmed() && clock.vector == vector && shard.metadata.bytes() == 0
-        })
+        let vector = self.shards[self.members()[0].index()].clock().vector;
+        !self.seats.contains(&Seat::Closing)
+            && self.member_shards().all(|shard| {
+                let clock = shard.clock();
+                clock.is_confirmed() && clock.vector == vector && shard.metadata.bytes() == 0
+            })
     }
 
     fn check_converged(&self) -> Result<(), String> {
-        let first = &self.shards[self.members[0].index()];
+        let first = &self.shards[self.members()[0].index()];
         let mut all = spec::Knowledge::default();
         for shard in self.member_shards() {
             all.merge(&shard.knowledge);
-            if shard.data != first.data {
+            if (&shard.data.elements, &shard.data.lists)
+                != (&first.data.elements, &first.data.lists)
+            {
                 return Err("the regions have different data".to_owned());
             }
         }
+        self.member_shards()
+            .try_for_each(|shard| all.check_groups(&self.writes, &shard.data, true))?;
         all.check(&self.writes, &first.data)
     }
 }
@@ -270,16 +316,21 @@ mod tests {
     fn random_runs_converge_to_the_specification() {
         let mut report = Report::default();
         (0..300).try_for_each(|seed| run(seed, &mut report)).unwrap();
-        let Report { commands_in_recovery, copies, moves, losses, removals, .. } = report;
-        let counts = [commands_in_recovery, copies, moves, losses, removals];
+        let Report { commands_in_recovery, copies, moves, losses, removals, joins, .. } = report;
+        let counts = [commands_in_recovery, copies, moves, losses, removals, joins];
         assert!(counts.iter().all(|count| *count > 10), "{report:?}");
     }
 
     #[test]
     fn every_planted_bug_is_found() {
+        // These find the rarest bugs. If the simulation changes, the search only takes longer.
+        let hints = [92, 131, 292, 548, 553, 685, 870, 3722];
         for &bug in Plant::ALL {
             plant(Some(bug));
-            let seed = (0..20_000).find(|seed| run(*seed, &mut Report::default()).is_err());
+            let seed = hints
+                .into_iter()
+                .chain(0..20_000)
+                .find(|seed| run(*seed, &mut Report::default()).is_err());
             let seed = seed.unwrap_or_else(|| panic!("{bug:?} is not found"));
             plant(None);
             run(seed, &mut Report::default()).unwrap();

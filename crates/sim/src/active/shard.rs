@@ -10,6 +10,7 @@ use slotward_topology::SlotRanges;
 use slotward_types::{ReplOffset, Slot};
 
 use super::data::Data;
+use super::members::{Seat, regions};
 use super::spec::Knowledge;
 
 pub(super) const SLOT: Slot = Slot::ZERO;
@@ -29,6 +30,11 @@ pub(super) struct Shard {
     pub(super) id: RegionId,
     /// Changes with the master.
     pub(super) epoch: u64,
+    /// Also changes with the membership.
+    pub(super) session: u64,
+    /// The membership as far as the region knows it, and the regions that it counts.
+    pub(super) seats: Vec<Seat>,
+    pub(super) counted: Vec<RegionId>,
     /// How far the master's clock is ahead, in milliseconds.
     pub(super) skew: i64,
     pub(super) data: Rc<Data>,
@@ -48,10 +54,13 @@ pub(super) struct Shard {
 }
 
 impl Shard {
-    pub(super) fn new(id: RegionId) -> Shard {
+    pub(super) fn new(id: RegionId, seats: Vec<Seat>) -> Shard {
         Shard {
             id,
             epoch: 0,
+            session: 0,
+            seats,
+            counted: Vec::new(),
             skew: 0,
             data: Rc::default(),
             knowledge: Rc::default(),
@@ -98,8 +107,8 @@ impl Shard {
         }
     }
 
-    /// Continues on a node that has the first `len` units.
-    pub(super) fn change_master(&mut self, len: usize, now: Timestamp) {
+    /// Continues on a node that has the first `len` units. It may know that it was in sync.
+    pub(super) fn change_master(&mut self, len: usize, may_lack_data: bool, now: Timestamp) {
         self.log.truncate(len);
         self.data = self.log.last().map(|unit| unit.data.clone()).unwrap_or_default();
         self.knowledge = self.log.last().map(|unit| unit.knowledge.clone()).unwrap_or_default();
@@ -109,15 +118,23 @@ impl Shard {
         }
         self.replicated = len;
         self.saved = self.saved.min(len);
-        let identity = Identity { group: 1, region: self.id };
-        self.apply(vec![Note::Resume(slots(), now), Note::Open(slots(), identity, now)]);
+        let identity = Identity { token: 1, region: self.id };
+        let resume = may_lack_data.then(|| Note::Resume(slots(), now));
+        self.apply(resume.into_iter().chain([Note::Open(slots(), identity, now)]).collect());
+    }
+
+    pub(super) fn start_session(&mut self, seats: Vec<Seat>) {
+        self.session += 1;
+        self.counted = regions(&seats, |seat| seat != Seat::Vacant);
+        self.seats = seats;
+        self.recovery = Recovery::default();
     }
 
     fn start_epoch(&mut self) {
         self.epoch += 1;
         self.staged = None;
         self.metadata = Metadata::new(1);
-        self.recovery = Recovery::default();
+        self.start_session(self.seats.clone());
         self.receivers = RegionId::all().map(|peer| Receiver::new(peer, &self.metadata)).collect();
     }
 

@@ -5,9 +5,10 @@
 
 use std::collections::BTreeMap;
 
-use slotward_crdt::{KeyName, Kind, Name, Precedence, Version};
+use slotward_crdt::{EntryId, KeyName, Kind, Name, Precedence, Store, Version};
 
-use super::data::{Data, decode};
+use super::clients::keys;
+use super::data::{Data, OBJECT, decode};
 
 /// Scores are summed in another order here.
 const TOLERANCE: f64 = 1e-6;
@@ -79,8 +80,16 @@ impl Knowledge {
 
     /// The writes that count.
     pub(super) fn live(&self, writes: &[Write]) -> Vec<usize> {
-        let counts = |id: &usize| self.known.contains(*id) && !self.removed.contains(*id);
-        (0..writes.len()).filter(counts).filter(|id| writes[*id].action != Action::Remove).collect()
+        let mut live = Vec::new();
+        for (index, known) in self.known.0.iter().enumerate() {
+            let mut word = known & !self.removed.0.get(index).unwrap_or(&0);
+            while word != 0 {
+                live.push(64 * index + word.trailing_zeros() as usize);
+                word &= word - 1;
+            }
+        }
+        live.retain(|id| writes[*id].action != Action::Remove);
+        live
     }
 
     pub(super) fn add(&mut self, writes: &mut Vec<Write>, write: Write) {
@@ -93,27 +102,30 @@ impl Knowledge {
         writes.push(write);
     }
 
-    /// Rule 19: removes the first side's key if it had expired before the second wrote any of its
-    /// data. A merge may miss that for increments, whose times it does not keep.
+    /// Rule 19: removes the first side's key or member if it had expired before the second wrote any
+    /// of its data. A merge may miss that for increments, whose times it does not keep.
     pub(super) fn remove_outlived(
         &mut self,
         writes: &[Write],
-        key: &KeyName,
+        (key, expiry): &(KeyName, Name),
         sides: &[(&Knowledge, &Knowledge)],
         is_removed: bool,
     ) -> Result<(), String> {
+        let member = expiry.partner();
+        let is_expiry = |id: &usize| writes[*id].name.as_ref() == Some(expiry);
         let of_key = |side: &Knowledge| {
             let mut ids = side.live(writes);
             ids.retain(|id| writes[*id].key == *key);
+            ids.retain(|id| member.is_none() || writes[*id].name == member || is_expiry(id));
             ids
         };
-        let is_expiry = |id: &usize| writes[*id].name == Some(Name::EXPIRY);
+
         for (old, new) in sides {
             let expired = of_key(old);
             let expiry = expired.iter().find(|id| is_expiry(id)).map(|id| writes[*id].action);
             let Some(Action::Assign(at, _)) = expiry else { continue };
             let mut data = of_key(new);
-            data.retain(|id| !is_expiry(id));
+            data.retain(|id| writes[*id].name.as_ref().is_some_and(|name| name.kind.is_data()));
             let time = |id: &usize| new.version(writes, *id).time.millis().0 as f64;
             if data.is_empty() || data.iter().any(|id| time(id) < at || old.known.contains(*id)) {
                 continue;
@@ -141,10 +153,10 @@ impl Knowledge {
         let rank = |id: usize| {
             let Action::Assign(value, precedence) = writes[id].action else { return None };
             let by_value = match precedence {
-                _ if kind(id) == Some(Kind::Expiry) => value,
+                _ if kind(id).is_some_and(Kind::is_expiry) => value,
                 Precedence::Highest => value,
                 Precedence::Lowest => -value,
-                Precedence::Latest => 0.0,
+                Precedence::Latest | Precedence::Union => 0.0,
             };
             Some((precedence, by_value, self.version(writes, id)))
         };
@@ -152,9 +164,10 @@ impl Knowledge {
         let loses = |&id: &usize| {
             let mut same_key =
                 live.iter().copied().filter(|other| writes[*other].key == writes[id].key);
-            let best_kind = same_key.clone().filter_map(kind).max();
+            let best_kind = same_key.clone().filter_map(kind).filter(|kind| kind.is_data()).max();
             let has_wrong_kind = match kind(id) {
-                Some(Kind::Expiry) => best_kind == Some(Kind::Expiry),
+                Some(Kind::Expiry) => best_kind.is_none(),
+                Some(own) if own.is_expiry() => false,
                 own => own != best_kind,
             };
             let beats =
@@ -170,18 +183,82 @@ impl Knowledge {
         let mut values = BTreeMap::new();
         for Write { key, name, action, .. } in self.live(writes).into_iter().map(|id| &writes[id]) {
             if let (Some(name), Action::Assign(value, _) | Action::Add(value)) = (name, action) {
-                *values.entry((key.clone(), name.clone())).or_default() += value;
+                let sum: &mut f64 = values.entry((key.clone(), name.clone())).or_default();
+                *sum = if sum.max(*value) >= OBJECT { sum.max(*value) } else { *sum + value };
             }
         }
         values
     }
 
+    /// The expiry time of a key or member, if it has one.
+    pub(super) fn expiry(&self, writes: &[Write], key: &KeyName, name: &Name) -> Option<f64> {
+        self.live(writes).into_iter().map(|id| &writes[id]).find_map(|write| match write.action {
+            Action::Assign(at, _)
+                if at.is_finite() && write.key == *key && write.name.as_ref() == Some(name) =>
+            {
+                Some(at)
+            }
+            _ => None,
+        })
+    }
+
+    /// Rule 22: a group passes over an entry only if that was acknowledged or skipped. At the end, it
+    /// passes over all such entries, unless it was ever moved or created again.
+    pub(super) fn check_groups(
+        &self,
+        writes: &[Write],
+        data: &Data,
+        is_final: bool,
+    ) -> Result<(), String> {
+        for ((key, name), group) in &data.groups {
+            let writes_to = |name: Name| {
+                let matches = |(id, write): &(usize, &Write)| {
+                    self.known.contains(*id)
+                        && write.key == *key
+                        && write.name.as_ref() == Some(&name)
+                };
+                writes.iter().enumerate().filter(matches).count()
+            };
+            let is_exact = is_final && writes_to(Name::group(name)) == 1;
+            for id in data.entries(key, 0, EntryId::MAX) {
+                match (group.is_open(id), writes_to(Name::acknowledgement(name, id))) {
+                    (false, 0) => return Err("a group will never deliver an entry".to_owned()),
+                    (true, 1..) if is_exact => {
+                        return Err("a group will deliver an acknowledged entry".to_owned());
+                    }
+                    _ => {}
+                }
+            }
+        }
+        Ok(())
+    }
+
     pub(super) fn check(&self, writes: &[Write], data: &Data) -> Result<(), String> {
         let mut expected = self.values(writes);
-        expected.retain(|_, value| value.is_finite());
-        for address @ (key, name) in expected.keys().chain(data.0.keys()) {
+        for key in keys() {
+            let in_list = expected
+                .iter()
+                .filter(|((other, name), _)| *other == key && name.kind == Kind::List);
+            let wanted: Vec<f64> = in_list.map(|(_, value)| *value).collect();
+            let found: Vec<f64> = data
+                .lists
+                .get(&key)
+                .into_iter()
+                .flatten()
+                .map(|it| decode(Kind::List, it))
+                .collect();
+            if found != wanted {
+                return Err(format!(
+                    "the list in database {} is {found:?}, not {wanted:?}",
+                    key.db
+                ));
+            }
+        }
+        self.check_groups(writes, data, false)?;
+        expected.retain(|(_, name), value| value.is_finite() && name.kind != Kind::List);
+        for address @ (key, name) in expected.keys().chain(data.elements.keys()) {
             let wanted = expected.get(address);
-            let found = data.0.get(address).map(|value| decode(name.kind, value));
+            let found = data.elements.get(address).map(|value| decode(name.kind, value));
             if !wanted.zip(found).is_some_and(|(wanted, found)| (wanted - found).abs() < TOLERANCE)
             {
                 return Err(format!(

@@ -180,6 +180,10 @@ spec:
                       description: The HOST:PORT at which the other region reaches this one. The default is the Service's DNS name.
                       type: string
                       pattern: '^([A-Za-z0-9.:\[\]-]+:[0-9]+)?$'
+                    join:
+                      description: The HOST:PORT of another region. This one joins it while it is empty, and all accept writes.
+                      type: string
+                      pattern: '^([A-Za-z0-9.:\[\]-]+:[0-9]+)?$'
                     service: {type: object, properties: *service, description: The Service NAME-region.}
                 metrics:
                   description: Integration with the Prometheus Operator.
@@ -282,7 +286,7 @@ spec:
                 phase:
                   description: A summary of the Ready condition.
                   type: string
-                  enum: [Reconciling, Scaling, Updating, Restoring, Ready, Invalid, Paused, Hibernated]
+                  enum: [Reconciling, Scaling, Updating, Restoring, Joining, Ready, Invalid, Paused, Hibernated]
                 message: {type: string, description: What the operator is doing or waiting for.}
                 observedGeneration: &generation {type: integer, description: The generation of the resource that this describes.}
                 image: {type: string, description: The image of the last completed update.}

@@ -15,7 +15,7 @@ use slotward_rdb::{Entry, Event, ModuleData, ReadLimits, Reader};
 use slotward_replication::StreamParser;
 use slotward_resp::encode_command;
 use slotward_topology::SlotRanges;
-use slotward_types::{ReplOffset, slot_of};
+use slotward_types::{ModuleTypes, ReplOffset, slot_of};
 
 use super::engine::ScratchNode;
 use super::plan::{Extent, Plan};
@@ -24,6 +24,7 @@ use crate::backup::archive::Corruption;
 use crate::backup::encryption::ENCRYPTED_SUFFIX;
 use crate::backup::ownership::SlotSource;
 use crate::backup::{STREAM_LIMITS, progress_bar};
+use crate::modules::ModuleOptions;
 use crate::stop;
 
 const BUFFER_BYTES: usize = 1 << 20;
@@ -33,6 +34,9 @@ const INCR_FILE: &str = "appendonly.aof.1.incr.aof";
 pub(crate) struct Dataset {
     sources: Vec<(SlotSource, PathBuf)>,
     store: Arc<KeyStore>,
+    /// A restore passes on the values of modules. A migration refuses them, because it could not follow
+    /// their commands.
+    module_types: ModuleTypes,
     /// Keys that the last scan found in slots which their shard did not serve.
     pub(super) unserved: Cell<u64>,
 }
@@ -48,6 +52,7 @@ impl Dataset {
         };
         Dataset {
             sources: snapshots.into_iter().enumerate().map(source).collect(),
+            module_types: ModuleTypes::NONE,
             store: Arc::clone(scratch.store()),
             unserved: Cell::new(0),
         }
@@ -57,6 +62,7 @@ impl Dataset {
     pub(in crate::backup) fn fetch(
         plan: &Plan<'_>,
         scratch: &mut Scratch,
+        modules: &ModuleOptions,
     ) -> anyhow::Result<Dataset> {
         if plan.manifest.shards.iter().any(|shard| shard.base.name.ends_with(ENCRYPTED_SUFFIX)) {
             scratch.ensure_encrypted()?;
@@ -65,17 +71,22 @@ impl Dataset {
         for (number, part) in plan.slot_sources()?.into_iter().enumerate() {
             let path = scratch.path().join(format!("part-{number}.rdb"));
             if !scratch.can_reuse(&path) {
-                fs::rename(replay(plan, &part, scratch)?, &path)?;
+                fs::rename(replay(plan, &part, scratch, modules)?, &path)?;
             }
             sources.push((part, path));
         }
-        Ok(Dataset { sources, store: Arc::clone(scratch.store()), unserved: Cell::new(0) })
+        Ok(Dataset {
+            sources,
+            module_types: ModuleTypes::OPAQUE,
+            store: Arc::clone(scratch.store()),
+            unserved: Cell::new(0),
+        })
     }
 
     /// Returns the indexes and dictionaries, which are identical on every shard.
     pub(crate) fn module_data(&self) -> anyhow::Result<Vec<ModuleData>> {
         self.sources.first().map_or(Ok(Vec::new()), |(_, path)| {
-            read_snapshot(&self.store, path, "reading", |_, _| Ok(()))
+            read_snapshot(&self.store, path, "reading", self.module_types, |_, _| Ok(()))
         })
     }
 
@@ -98,7 +109,7 @@ impl Dataset {
         let importers = || self.sources.iter().filter(|(part, _)| !part.importing.is_empty());
         let mut imported = BTreeSet::new();
         for (part, path) in importers() {
-            read_snapshot(&self.store, path, label, |db, entry| {
+            read_snapshot(&self.store, path, label, self.module_types, |db, entry| {
                 imported.extend(
                     part.importing.contains(slot_of(&entry.key)).then_some((db, entry.key)),
                 );
@@ -110,6 +121,7 @@ impl Dataset {
                 &self.store,
                 path,
                 &format!("{label} shard {}", part.shard + 1),
+                self.module_types,
                 |db, entry| {
                     if part.owned.contains(slot_of(&entry.key)) {
                         visit(db, &entry)?;
@@ -123,7 +135,7 @@ impl Dataset {
         }
         let has_imported = !imported.is_empty();
         for (part, path) in importers().filter(|_| has_imported) {
-            read_snapshot(&self.store, path, label, |db, entry| {
+            read_snapshot(&self.store, path, label, self.module_types, |db, entry| {
                 let is_restored = part.importing.contains(slot_of(&entry.key))
                     && imported.remove(&(db, entry.key.clone()));
                 if is_restored { visit(db, &entry) } else { Ok(()) }
@@ -138,12 +150,13 @@ pub(super) fn read_snapshot(
     store: &Arc<KeyStore>,
     path: &Path,
     label: &str,
+    module_types: ModuleTypes,
     mut visit: impl FnMut(u16, Entry) -> anyhow::Result<()>,
 ) -> anyhow::Result<Vec<ModuleData>> {
     let file =
         store.open_complete(path).with_context(|| format!("cannot read {}", path.display()))?;
     let bar = progress_bar(label.to_owned(), file.len()?);
-    let limits = EncodingLimits::default();
+    let limits = EncodingLimits { module_types, ..EncodingLimits::default() };
     let mut reader = Reader::new(bar.wrap_read(file), &limits, ReadLimits::NONE);
     let mut db = 0;
     let mut modules = Vec::new();
@@ -170,7 +183,12 @@ pub(super) fn read_snapshot(
 
 /// Builds a slot source's snapshot in `scratch`. Backup files have the AOF format, so a node can
 /// load them.
-fn replay(plan: &Plan<'_>, part: &SlotSource, scratch: &Scratch) -> anyhow::Result<PathBuf> {
+fn replay(
+    plan: &Plan<'_>,
+    part: &SlotSource,
+    scratch: &Scratch,
+    modules: &ModuleOptions,
+) -> anyhow::Result<PathBuf> {
     let folder = &scratch.work_folder()?;
     let shard = &plan.manifest.shards[part.shard];
     let logs = plan.logs(part);
@@ -213,7 +231,7 @@ fn replay(plan: &Plan<'_>, part: &SlotSource, scratch: &Scratch) -> anyhow::Resu
         log_folder.join("appendonly.aof.manifest"),
         format!("file {BASE_FILE} seq 1 type b\nfile {INCR_FILE} seq 1 type i\n"),
     )?;
-    ScratchNode::start(folder, &scratch.store().keys())?.save()
+    ScratchNode::start(folder, &scratch.store().keys(), modules)?.save()
 }
 
 /// A file whose errors mention the scratch directory, so that they are not mistaken for store

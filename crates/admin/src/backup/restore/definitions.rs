@@ -4,12 +4,14 @@ use std::collections::BTreeMap;
 
 use anyhow::{Context, bail};
 use slotward_rdb::{ModuleData, ReadLimits, restore_functions};
+use slotward_types::ModuleTypes;
 
 use super::dataset::{Dataset, read_snapshot};
 use super::engine::ScratchNode;
 use super::plan::Plan;
 use super::scratch::Scratch;
 use crate::backup::state::{Argv, Kind};
+use crate::modules::ModuleOptions;
 
 #[derive(Default)]
 pub(crate) struct Definitions {
@@ -105,7 +107,11 @@ impl Definitions {
         if self.indexes.is_empty() && self.libraries.is_empty() && self.users.len() <= 1 {
             return Ok(());
         }
-        let mut engine = ScratchNode::start(&scratch.work_folder()?, &scratch.store().keys())?;
+        let mut engine = ScratchNode::start(
+            &scratch.work_folder()?,
+            &scratch.store().keys(),
+            &ModuleOptions::default(),
+        )?;
         for library in &self.libraries {
             engine
                 .client
@@ -126,8 +132,13 @@ impl Definitions {
                 .call_bytes(&words)
                 .with_context(|| format!("user {} is invalid", name.escape_ascii()))?;
         }
-        self.module_data =
-            read_snapshot(scratch.store(), &engine.save()?, "reading", |_, _| Ok(()))?;
+        self.module_data = read_snapshot(
+            scratch.store(),
+            &engine.save()?,
+            "reading",
+            ModuleTypes::NONE,
+            |_, _| Ok(()),
+        )?;
         Ok(())
     }
 

@@ -14,6 +14,7 @@ use rustix::fs::{MemfdFlags, memfd_create};
 use slotward_encryption::KeySet;
 
 use crate::client::{Client, ClientError};
+use crate::modules::ModuleOptions;
 use crate::stop;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -47,7 +48,11 @@ pub(super) struct ScratchNode {
 
 impl ScratchNode {
     /// Starts the node and waits until it has loaded the AOF in `folder`, if any.
-    pub(super) fn start(folder: &Path, keys: &KeySet) -> anyhow::Result<ScratchNode> {
+    pub(super) fn start(
+        folder: &Path,
+        keys: &KeySet,
+        modules: &ModuleOptions,
+    ) -> anyhow::Result<ScratchNode> {
         // The keys may exist only in memory, and must stay there.
         let mut key_file = File::from(memfd_create("slotward-keys", MemfdFlags::CLOEXEC)?);
         key_file.write_all(keys.to_text().as_bytes())?;
@@ -55,9 +60,12 @@ impl ScratchNode {
         // `SLOTWARD_*` variables are meant for this host's real nodes.
         let environment = std::env::vars_os()
             .filter(|(name, _)| !name.to_string_lossy().starts_with("SLOTWARD_"));
+        let mut module_options = modules.directives()?;
+        module_options.iter_mut().for_each(|words| words[0].insert_str(0, "--"));
         let child = Command::new(std::env::current_exe()?)
             .arg("server")
             .args(OPTIONS.as_flattened())
+            .args(module_options.concat())
             .env_clear()
             .envs(environment)
             .env(crate::SCRATCH_NODE_VARIABLE, "1")

@@ -25,6 +25,7 @@ use super::state::Kind;
 use super::store::{self, StoreOptions};
 use crate::access::Access;
 use crate::encryption::KeyFileOption;
+use crate::modules::ModuleOptions;
 use crate::stop;
 pub(crate) use cluster::Cluster;
 pub(crate) use dataset::Dataset;
@@ -57,6 +58,8 @@ pub(crate) struct Options {
     /// Scratch directory with space for the backup plus one shard
     #[arg(long, value_name = "FOLDER")]
     scratch: Option<PathBuf>,
+    #[command(flatten)]
+    modules: ModuleOptions,
     /// Restore the users, except the one running the restore and the one that nodes log in as
     #[arg(long, conflicts_with = "folders")]
     users: bool,
@@ -176,7 +179,7 @@ pub(crate) fn run(access: &Access, options: &Options) -> anyhow::Result<()> {
     }
     let mut definitions =
         Definitions::read(&plan, |kind| options.skip_reason(kind)).context(UNCHANGED)?;
-    let dataset = Dataset::fetch(&plan, &mut scratch).context(UNCHANGED)?;
+    let dataset = Dataset::fetch(&plan, &mut scratch, &options.modules).context(UNCHANGED)?;
     definitions.verify(&dataset, &scratch).context(UNCHANGED)?;
     let result = if access.has_seeds() {
         let mut cluster = Cluster::connect(access, may_hold_keys)?;

@@ -33,12 +33,13 @@ struct Activity {
 }
 
 impl Activity {
-    fn query(access: &Access, node: &str) -> Result<Activity, ClientError> {
+    /// Also returns why the node could not store its latest slot move.
+    fn query(access: &Access, node: &str) -> Result<(Activity, Option<String>), ClientError> {
         let mut client = access.connect_with_timeout(node, PROBE_TIMEOUT)?;
         let info = client.text(&["INFO"])?;
         // Rejected during loading, and by other servers.
         let moves = client.call(&["CLUSTER", "GETSLOTMIGRATIONS"]).unwrap_or(Value::Null);
-        Ok(Activity::of(&info, &moves))
+        Ok((Activity::of(&info, &moves), last_move_error(&moves).map(str::to_owned)))
     }
 
     fn of(info: &str, moves: &Value) -> Activity {
@@ -77,6 +78,14 @@ pub(super) fn running_moves(reply: &Value) -> impl Iterator<Item = &Value> {
             !matches!(state.as_str(), Some("success" | "failed" | "cancelled"))
         })
     })
+}
+
+/// Why the latest move in a `CLUSTER GETSLOTMIGRATIONS` reply has failed, if the node knows.
+fn last_move_error(reply: &Value) -> Option<&str> {
+    let ended =
+        reply.as_array()?.iter().filter(|one| !running_moves(reply).any(|running| running == *one));
+    let latest = ended.max_by_key(|one| entry(one, "create_time").and_then(Value::as_integer))?;
+    entry(latest, "message")?.as_str().filter(|text| !text.is_empty())
 }
 
 fn entry<'v>(map: &'v Value, name: &str) -> Option<&'v Value> {
@@ -118,6 +127,7 @@ impl StallDetector {
         }
         self.failures.clear();
         let mut has_progressed = false;
+        let mut move_errors = Vec::new();
         let required = nodes(lines);
         let masters = lines.iter().filter(|line| required.contains(&line.address));
         let replicas =
@@ -125,7 +135,11 @@ impl StallDetector {
         let replicas = replicas.map(|line| &line.address).filter(|node| !required.contains(node));
         for node in required.iter().chain(replicas) {
             match Activity::query(access, node) {
-                Ok(now) => {
+                Ok((now, move_error)) => {
+                    move_errors.extend(
+                        move_error
+                            .map(|error| format!("the last slot move to {node} failed: {error}")),
+                    );
                     has_progressed |=
                         now.progressed_since(self.baselines.entry(node.clone()).or_insert(now))
                 }
@@ -137,6 +151,8 @@ impl StallDetector {
         if has_progressed && self.failures.is_empty() {
             self.last_progress = self.last_probe;
         }
+        // These may be old, so they explain a stall but do not cause one.
+        self.failures.extend(move_errors);
     }
 
     /// The time from the last progress to the last probe.

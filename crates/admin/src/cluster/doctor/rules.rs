@@ -89,6 +89,7 @@ const RULES: &[(&str, Rule)] = &[
     ("large-keys", large_keys),
     ("settings-differ", settings_differ),
     ("versions-differ", versions_differ),
+    ("modules-differ", modules_differ),
     ("clocks", clocks),
     ("unequal", memory_imbalance),
     ("idle-master", idle_master),
@@ -676,6 +677,19 @@ fn versions_differ(facts: &Facts) -> Vec<RuleHit> {
         format!("nodes run different versions: {}", Vec::from_iter(versions.clone()).join(", "));
     let advice = "Finish the upgrade: slotward cluster upgrade.";
     hit_if_any(Level::Warning, what, others, advice).into_iter().collect()
+}
+
+fn modules_differ(facts: &Facts) -> Vec<RuleHit> {
+    fn modules(reply: &Diagnostics) -> impl Iterator<Item = &str> {
+        reply.text("slotward_loaded_modules").split_whitespace()
+    }
+    let all: BTreeSet<&str> = facts.reachable().flat_map(|(_, reply)| modules(reply)).collect();
+    let hits = all.into_iter().filter_map(|module| {
+        let lacking = nodes_matching(facts, |reply| !modules(reply).any(|own| own == module));
+        let advice = "Load the same modules on every node, or replication and slot moves can fail.";
+        hit_if_any(Level::Warning, format!("some nodes lack the module {module}"), lacking, advice)
+    });
+    hits.collect()
 }
 
 // --- load

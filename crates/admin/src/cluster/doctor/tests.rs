@@ -200,6 +200,7 @@ const FAULTS: &[(&str, Level, Plant)] = &[
     ("large-keys", Level::Warning, |it| at(it, 1).large_keys = vec![("k".to_owned(), GIB)]),
     ("settings-differ", Level::Warning, |it| setting(it, 1, "maxmemory", "5000000000")),
     ("versions-differ", Level::Warning, |it| set(it, 1, "slotward_version", "1.1.0")),
+    ("modules-differ", Level::Warning, |it| set(it, 1, "slotward_loaded_modules", "tally/1")),
     ("clocks", Level::Warning, |it| at(it, 1).clock_offset = (900, 3)),
     ("unequal", Level::Hint, |it| {
         it.nodes.extend([node("e:1", None, &[]), node("f:1", Some("e:1"), &[])]);

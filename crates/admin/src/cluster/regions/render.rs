@@ -57,7 +57,7 @@ fn primary_cells(master: &NodeStatus) -> [String; 3] {
 
 pub(super) fn region(status: &RegionStatus) -> String {
     let Some(region) = &status.region else {
-        return "There is no second region. slotward cluster follow adds one.".to_owned();
+        return "There is no second region. slotward cluster follow or join adds one.".to_owned();
     };
     let mut table = Table::new();
     let is_follower = region.role.is_follower();

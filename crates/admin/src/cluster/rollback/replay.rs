@@ -11,7 +11,7 @@ use slotward_rdb::{Entry, Event, ReadLimits, Reader, dump};
 use slotward_regions::{SeenWrites, WriteId};
 use slotward_replication::{SLOT_MOVE_MARK, StreamLimits, StreamParser, Unit};
 use slotward_resp::ErrorCode;
-use slotward_types::ReplOffset;
+use slotward_types::{ModuleTypes, ReplOffset};
 
 use super::filter::Filter;
 use super::router::{Command, ErrorReply, Request, Router};
@@ -320,7 +320,7 @@ fn read_keys(
     summary: &mut Summary,
     mut send: impl FnMut(&mut Summary, u16, &Entry) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
-    let limits = EncodingLimits::default();
+    let limits = EncodingLimits { module_types: ModuleTypes::OPAQUE, ..EncodingLimits::default() };
     let mut reader = Reader::new(source, &limits, ReadLimits::NONE);
     let mut db = 0;
     loop {

@@ -1,4 +1,4 @@
-//! Finds the nodes of both regions, and sends requests to them.
+//! Finds the nodes of all regions, and sends requests to them.
 
 use std::time::Duration;
 
@@ -18,36 +18,45 @@ const RELAY_TIMEOUT: Duration = Duration::from_secs(120);
 #[derive(Clone)]
 pub(super) struct Node {
     pub(super) member: Member,
-    /// The name of its region, if that is the other one.
-    pub(super) remote_region: Option<String>,
+    /// Its region, unless that is the local one.
+    pub(super) remote_region: Option<OtherRegion>,
 }
 
 impl Node {
-    /// Unique across both regions, which may use the same addresses.
+    /// Unique across all regions, which may use the same addresses.
     pub(super) fn name(&self) -> String {
         match &self.remote_region {
-            Some(region) => format!("{} in region {}", self.member.address, region.escape_debug()),
+            Some(region) => {
+                format!("{} in region {}", self.member.address, region.name.escape_debug())
+            }
             None => self.member.address.clone(),
         }
     }
 
     pub(super) fn call(&self, access: &Access, request: &Request) -> anyhow::Result<Response> {
         match (&self.remote_region, self.member.id) {
-            (Some(_), Some(id)) => relay(access, &id.to_string(), request),
-            _ => send(access.connect(&self.member.address)?, request, None),
+            (Some(region), Some(id)) => relay(access, region, &id.to_string(), request),
+            _ => send(access.connect(&self.member.address)?, request, &[]),
         }
     }
 }
 
-fn relay(access: &Access, target: &str, request: &Request) -> anyhow::Result<Response> {
+fn relay(
+    access: &Access,
+    region: &OtherRegion,
+    target: &str,
+    request: &Request,
+) -> anyhow::Result<Response> {
     let (_, address) = access.connect_any()?;
-    send(access.connect_with_timeout(&address, RELAY_TIMEOUT)?, request, Some(target))
+    let target =
+        Vec::from_iter([target].into_iter().chain(region.is_active.then_some(&region.name[..])));
+    send(access.connect_with_timeout(&address, RELAY_TIMEOUT)?, request, &target)
 }
 
-fn send(mut client: Client, request: &Request, target: Option<&str>) -> anyhow::Result<Response> {
+fn send(mut client: Client, request: &Request, target: &[&str]) -> anyhow::Result<Response> {
     let payload = encode(request);
     let mut words = vec![&b"SLOTWARD"[..], b"VERIFY", &payload];
-    words.extend(target.map(str::as_bytes));
+    words.extend(target.iter().map(|word| word.as_bytes()));
     client.set_reply_bytes_max(usize::MAX);
     let reply =
         client.call_bytes(&words).map_err(|error| match error.is(KnownError::Unsupported) {
@@ -65,21 +74,30 @@ pub(super) struct Layout {
     pub(super) sources: Vec<Node>,
     /// All other nodes.
     pub(super) copies: Vec<Node>,
-    /// Why the other region is missing, if it is.
+    /// Why another region is missing, if one is.
     pub(super) peer_error: Option<String>,
 }
 
-struct OtherRegion {
+#[derive(Clone, PartialEq)]
+pub(super) struct OtherRegion {
     name: String,
     is_primary: bool,
+    is_active: bool,
 }
 
-fn other_region(access: &Access) -> anyhow::Result<Option<OtherRegion>> {
+fn other_regions(access: &Access) -> anyhow::Result<Vec<OtherRegion>> {
     if let Some(own) = own_status(access)?.region {
-        return Ok(Some(OtherRegion { name: own.peer_name, is_primary: own.role.is_follower() }));
+        return Ok(vec![OtherRegion {
+            name: own.peer_name,
+            is_primary: own.role.is_follower(),
+            is_active: false,
+        }]);
     }
     let own = active::own_status(access)?.region;
-    Ok(own.map(|own| OtherRegion { name: own.peer_name, is_primary: false }))
+    let peers = own.iter().flat_map(|own| own.peers());
+    Ok(peers
+        .map(|peer| OtherRegion { name: peer.name.clone(), is_primary: false, is_active: true })
+        .collect())
 }
 
 impl Layout {
@@ -89,12 +107,13 @@ impl Layout {
             members.map(|member| Node { member, remote_region: None }).collect();
         let mut peer_error = None;
         let mut is_primary_remote = false;
-        if !is_local && let Some(region) = other_region(access)? {
-            match relay(access, "ANY", &Request::Members { uses_tls: false }).and_then(into_members)
+        for region in if is_local { Vec::new() } else { other_regions(access)? } {
+            match relay(access, &region, "ANY", &Request::Members { uses_tls: false })
+                .and_then(into_members)
             {
                 Ok(members) => {
                     is_primary_remote = region.is_primary;
-                    let remote = |member| Node { member, remote_region: Some(region.name.clone()) };
+                    let remote = |member| Node { member, remote_region: Some(region.clone()) };
                     nodes.extend(members.into_iter().map(remote));
                 }
                 Err(error) => {
@@ -119,7 +138,7 @@ fn local_members(access: &Access) -> anyhow::Result<Vec<Member>> {
     // This also makes the other nodes known, in case the given ones fail.
     let topology = access.topology()?;
     let (client, address) = access.connect_any()?;
-    let response = send(client, &Request::Members { uses_tls: access.uses_tls() }, None);
+    let response = send(client, &Request::Members { uses_tls: access.uses_tls() }, &[]);
     let mut members = into_members(response.context(address.clone())?)?;
     if members.is_empty() {
         // Without sentinels there is one shard, and only its master knows the replicas.

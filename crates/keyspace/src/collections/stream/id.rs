@@ -52,6 +52,18 @@ impl StreamId {
     }
 }
 
+impl From<u128> for StreamId {
+    fn from(bits: u128) -> StreamId {
+        StreamId::from_bytes(bits.to_be_bytes())
+    }
+}
+
+impl From<StreamId> for u128 {
+    fn from(id: StreamId) -> u128 {
+        u128::from_be_bytes(id.to_bytes())
+    }
+}
+
 impl fmt::Display for StreamId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}-{}", self.ms, self.seq)

@@ -12,6 +12,8 @@ use crate::collections::pack::{InvalidPack, PACK_BYTES_MAX, Pack};
 use crate::collections::shareable::Shareable;
 use crate::value::EncodingLimits;
 
+/// A block has at most this many entries after an insertion, which bounds the cost of the next.
+const INSERTION_BLOCK_ENTRIES: usize = 32;
 /// Maximum encoding overhead per packed element.
 const ELEMENT_OVERHEAD: usize = 10;
 /// Estimated index memory per block, including overhead.
@@ -186,6 +188,67 @@ impl StreamLog {
         self.block_bytes += pack.allocated_bytes();
         self.blocks.insert(id, pack.into());
         self.record_append(id);
+        Ok(())
+    }
+
+    /// Like [`StreamLog::append`], for any ID above 0-0 that no entry has. Entries from another active
+    /// region arrive out of order.
+    ///
+    /// # Errors
+    ///
+    /// If the entry is too large.
+    pub fn insert(
+        &mut self,
+        id: StreamId,
+        fields: &[&[u8]],
+        limits: &EncodingLimits,
+    ) -> Result<(), StreamTooLong> {
+        if id > self.last_id {
+            return self.append(id, fields, limits);
+        }
+        let old = self.block_of(id);
+        // A full block is split evenly, so that repeated insertions leave no tiny ones.
+        let count = 1 + old.map_or(0, |(_, pack)| block::live(pack) as usize);
+        let is_large = old.is_some_and(|(_, pack)| {
+            (1..pack.used_bytes()).contains(&limits.stream_node_max_bytes)
+        });
+        let blocks = count.div_ceil(INSERTION_BLOCK_ENTRIES).max(1 + usize::from(is_large));
+        let limits = &EncodingLimits {
+            stream_node_max_entries: count.div_ceil(blocks),
+            stream_node_max_bytes: 0,
+            ..limits.clone()
+        };
+
+        let mut rebuilt = StreamLog::default();
+        let mut cursor = old.map(|(first, pack)| Cursor::new(first, pack));
+        while let Some(entry) = cursor.as_mut().and_then(Cursor::next) {
+            if rebuilt.last_id < id && id < entry.id {
+                rebuilt.append(id, fields, limits)?;
+            }
+            let texts: Vec<Vec<u8>> =
+                entry.iter().flat_map(|(field, value)| [field.to_vec(), value.to_vec()]).collect();
+            // Only a damaged dump has an entry with this ID, which cannot be appended.
+            if entry.id != StreamId::MIN {
+                rebuilt.append(
+                    entry.id,
+                    &Vec::from_iter(texts.iter().map(Vec::as_slice)),
+                    limits,
+                )?;
+            }
+        }
+        if rebuilt.last_id < id {
+            rebuilt.append(id, fields, limits)?;
+        }
+
+        if let Some((first, _)) = old {
+            self.drop_block(first);
+        }
+        self.tail = None;
+        self.length = self.length + rebuilt.length + 1 - count as u64;
+        self.entries_added = self.entries_added.saturating_add(1).min(i64::MAX as u64);
+        self.block_bytes += rebuilt.block_bytes;
+        self.blocks.extend(rebuilt.blocks);
+        self.refresh_first_id();
         Ok(())
     }
 

@@ -145,23 +145,24 @@ impl Stream {
                     true
                 }),
             ),
-            RefPolicy::Acked => self.trim_acknowledged(trim).0,
+            RefPolicy::Acked => self.trim_acknowledged(trim, &mut |_| ()),
         }
     }
 
-    /// Trims entries that no group references. Returns the number removed and the last removed ID.
-    pub fn trim_acknowledged(&mut self, trim: &Trim) -> (u64, StreamId) {
-        let mut last = StreamId::MIN;
+    /// Trims entries that no group references. Passes each to `on_removed`, and returns their number.
+    pub fn trim_acknowledged(&mut self, trim: &Trim, on_removed: &mut dyn FnMut(StreamId)) -> u64 {
         let mut may_remove = |id| {
             let has_reference =
                 |group: &StreamGroup| group.last_id < id || group.pending(id).is_some();
             let is_unreferenced = !self.groups.values().any(has_reference);
-            last = if is_unreferenced { id } else { last };
+            if is_unreferenced {
+                on_removed(id);
+            }
             is_unreferenced
         };
         // Do not scan the backlog of a group that has fallen behind.
         let read_by_all = self.groups.values().map(|group| group.last_id).min();
-        (self.log.trim(trim, read_by_all.unwrap_or(StreamId::MAX), Some(&mut may_remove)), last)
+        self.log.trim(trim, read_by_all.unwrap_or(StreamId::MAX), Some(&mut may_remove))
     }
 
     /// Number of entries not yet delivered to the group, if known.

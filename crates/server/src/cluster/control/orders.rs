@@ -164,7 +164,7 @@ impl DataPlaneControl {
                     node.barrier.run(|| node.log_region_role()).await;
                 }
                 if node.regions.active.used_metadata().is_some() {
-                    node.barrier.run(|| node.resume_metadata()).await;
+                    node.barrier.run(|| node.resume_metadata(epoch)).await;
                 }
                 // The sentinels' next acknowledgements grant the lease, which ends this pause.
                 node.pause.hold(Paused::Everything, clock::boot_now() + PAUSE_MAX);

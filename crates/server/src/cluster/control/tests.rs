@@ -12,7 +12,7 @@ use super::changes::{ChangeContext, Plan, plan};
 use super::local::LocalAuthority;
 use super::state_file::StateFile;
 use super::{ClusterChange, Member, registration};
-use crate::execution::call::CommandTable;
+use crate::execution::command_table::CommandTable;
 use crate::node::{Node, NodeParams};
 
 fn config(settings: &[(&str, &str)]) -> Config {
@@ -32,7 +32,11 @@ fn node() -> Arc<Node> {
         slot_map: SlotMap::new(Arc::new(Topology::default()), None),
         sentinel_group: None,
         host: crate::Host::default(),
-        commands: CommandTable::new(&crate::commands::all(), &[]).unwrap(),
+        commands: CommandTable::new(
+            &crate::commands::all(),
+            slotward_config::Config::new().settings(),
+        )
+        .unwrap(),
     })
     .unwrap()
 }

@@ -18,7 +18,7 @@ use tokio::sync::mpsc;
 
 use super::reports::Progress;
 use crate::node::Node;
-use crate::platform::threads::{Yielder, at_low_priority};
+use crate::platform::threads::{Yielder, allow_preemption, at_low_priority, is_starved};
 use crate::services::pressure::{PendingEntry, Pressure, needs_priority};
 
 /// Target size of one snapshot part.
@@ -69,6 +69,7 @@ pub(crate) async fn begin<T>(
     let (parts, receiver) = mpsc::channel(QUEUED_PARTS_MAX);
     let scan_node = node.clone();
     let scan = move || {
+        allow_preemption();
         let keyspace = scan_node.keyspace;
         let mut cursor = WalkCursor::within(slots);
         let mut step = WalkStep::More;
@@ -86,7 +87,8 @@ pub(crate) async fn begin<T>(
                     keyspace.walk_snapshot(id, &mut cursor, SCAN_ENTRIES)
                 };
                 sink.pressure.record_progress();
-                if is_low_priority && sink.needs_priority.load(Ordering::Relaxed) {
+                if is_low_priority && (sink.needs_priority.load(Ordering::Relaxed) || is_starved())
+                {
                     return;
                 }
                 step = walked;

@@ -503,6 +503,7 @@ impl MoveDriver {
                     // only a proposal. No commit may overtake it.
                     self.invalidated.insert(key.id);
                     tracing::error!("slot move {}: its copy cannot be stored: {error:#}", key.id);
+                    self.node.cluster.moves.reports.on_error(key.id, format!("{error:#}"));
                     return Some(MoveEvent::StageFailed(key.id));
                 }
                 if let Piece::Part(..) = piece {
@@ -595,6 +596,9 @@ impl MoveDriver {
     }
 
     /// Executes commands of the source, and appends them to our log.
+    ///
+    /// A failed command is not appended, since our replicas and our own AOF could not apply it either.
+    /// What it leaves behind is cleared with the slots when the move is cancelled.
     async fn execute(&self, commands: &[u8]) -> anyhow::Result<()> {
         let node = &self.node;
         let mut parser = node.log_parser(ReplOffset(0), 0);
@@ -664,13 +668,16 @@ async fn execute_unit(applier: &mut Applier<'_>, unit: &Unit<'_>) -> anyhow::Res
         ApplyError::check(node, &commands)?;
         let slot = slot_of_unit(node, &commands);
         let mut noted = Ok(());
-        let append = || {
+        let append = |has_succeeded: bool| {
+            if !has_succeeded {
+                return;
+            }
             if !notes.is_empty() {
                 noted = node.apply_notes(unit.bytes());
             }
             node.append_with_notes(slot, &commands, &notes);
         };
-        applier.apply(&commands, append).await;
+        applier.apply_if(&commands, || true, append).await;
         noted?;
     } else if let Some(record) = Record::from_unit(unit.bytes()) {
         let _barrier = applier.worker().participant.enter();

@@ -26,6 +26,8 @@ pub(crate) struct Report {
     pub(crate) ended_at: Option<UnixMillis>,
     /// Whether the move was committed.
     pub(crate) is_committed: bool,
+    /// Why the copy could not be stored. Known only on the target's master.
+    pub(crate) error: String,
     /// The progress of the latest copy. Tracked only on the source's master.
     pub(crate) progress: Arc<Progress>,
 }
@@ -64,6 +66,12 @@ impl Reports {
             report.progress = progress.clone();
         }
         progress
+    }
+
+    pub(super) fn on_error(&self, id: MoveId, error: String) {
+        if let Some(report) = self.0.lock().iter_mut().rfind(|report| report.id == id) {
+            report.error = error;
+        }
     }
 
     /// Updates the reports from a newer topology, keeping the newest `reports_max`.
@@ -105,6 +113,7 @@ impl Reports {
                     started_at: now,
                     ended_at: None,
                     is_committed: false,
+                    error: String::new(),
                     progress: Arc::default(),
                 };
                 reports.push_back(report);

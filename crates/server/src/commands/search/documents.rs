@@ -5,6 +5,7 @@
 
 use serde::{Deserialize, Serialize};
 use slotward_commands::{CmdError, EventClass, IndirectAccess};
+use slotward_crdt::Change;
 use slotward_keyspace::{Db, DbIndex, ValueRef};
 use slotward_resp::OwnedArgs;
 use slotward_search::{AddRequest, Definition, KeyType};
@@ -177,7 +178,7 @@ fn propagate_writes(
     // Propagate expirations first: the old key's deletion must not follow the new write.
     call.propagate_expired(view);
     // An active region gets here only with a deletion.
-    let notes = call.node.record_deletion(DB, key);
+    let notes = call.node.record_removal(DB, key, &[Change::Deleted]);
     let commands = writes.iter().map(|(.., command)| command).chain(&notes);
     match &mut call.conn.pending_effects {
         Some(buffered) => buffered.extend(commands.map(|command| (DB, command.clone()))),

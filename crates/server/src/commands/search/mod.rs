@@ -27,7 +27,9 @@ mod wire;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use slotward_commands::{Access, Arg, CmdError, Command, Flags, Group, IndirectAccess, KeySpec};
+use slotward_commands::{
+    Access, Arg, CmdError, Command, Flags, Group, IndirectAccess, KeySpec, Merge,
+};
 use slotward_keyspace::DbIndex;
 use slotward_resp::Args;
 
@@ -54,7 +56,11 @@ const fn command(
     summary: &'static str,
 ) -> Command {
     // Each active region has its own indexes.
-    Command { args, is_mergeable: true, ..row(name, arity, flags, Group::Search, "1.0.0", summary) }
+    Command {
+        args,
+        merge: Merge::Always,
+        ..row(name, arity, flags, Group::Search, "1.0.0", summary)
+    }
 }
 
 const fn query(
@@ -82,7 +88,7 @@ const fn add_document(name: &'static str) -> NodeCommand {
     NodeCommand::new(
         Command {
             keys: KEYS,
-            is_mergeable: false,
+            merge: Merge::Never,
             ..command(name, -4, WRITE, ARGS, "Writes a document, as HSET does.")
         },
         Handler::Async(|call| Box::pin(documents::add(call))),

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use slotward_commands::{Access, CommandId, CommandLookup, Flags, KeyShape};
+use slotward_commands::{Access, CmdError, CommandId, CommandLookup, Flags, KeyShape};
 use slotward_keyspace::{Db, ExpiryPolicy, Key, Locked};
 use slotward_resp::{Args, Reply};
 use slotward_script::{CallOutcome, Host, PropagationTargets, ScriptFlags, Tick};
@@ -12,6 +12,7 @@ use slotward_types::Slot;
 
 use super::copies::DebugSandbox;
 use super::history::SHORT_RUN;
+use super::module::ModuleCall;
 use super::registry::{HeldLocks, ScriptHandle};
 use crate::execution::admission::OUT_OF_MEMORY;
 use crate::execution::call::{CommandInfo, Exec};
@@ -94,6 +95,12 @@ pub(super) struct Session {
     pub(super) key_indexes: Vec<usize>,
     /// The debug sandbox, used instead of the real data.
     pub(super) sandbox: Option<Box<DebugSandbox>>,
+    /// The commands of modules that wait with the session, outermost last.
+    pub(super) suspended_modules: Vec<ModuleCall>,
+    /// The number of running commands of modules.
+    pub(super) module_depth: usize,
+    /// An applier holds the multi-slot lock exclusively, and waits for slots on the session's behalf.
+    pub(super) caller_is_exclusive: bool,
 }
 
 impl Session {
@@ -116,7 +123,35 @@ impl Session {
             local_keys: None,
             key_indexes: Vec::new(),
             sandbox: None,
+            suspended_modules: Vec::new(),
+            module_depth: 0,
+            caller_is_exclusive: false,
         }
+    }
+
+    /// Records the declared keys if their slot is moving key by key. Routing has found them here.
+    pub(super) fn note_local_keys<'k>(
+        &mut self,
+        node: &Node,
+        keys: impl FnOnce() -> Vec<&'k [u8]>,
+    ) {
+        let is_open = |slot| {
+            !node.cluster.served_slots.contains(slot) && node.cluster.open_slots.is_open(slot)
+        };
+        if self.locks.locked.slots().any(is_open) {
+            self.local_keys = Some(keys().into_iter().map(<[u8]>::to_vec).collect());
+        }
+    }
+
+    /// Call before a write, after which the script cannot be killed.
+    pub(super) fn mark_written(&mut self) -> Result<(), CallError> {
+        if !self.has_written
+            && self.handle.as_ref().is_some_and(|handle| !handle.try_mark_written())
+        {
+            return Err(KILLED.into());
+        }
+        self.has_written = true;
+        Ok(())
     }
 
     /// Whether the script should yield.
@@ -167,6 +202,12 @@ pub(super) enum CallError {
 impl From<&'static str> for CallError {
     fn from(text: &'static str) -> CallError {
         CallError::Refused(text.into())
+    }
+}
+
+impl From<CmdError> for CallError {
+    fn from(error: CmdError) -> CallError {
+        CallError::Refused(error.to_string().into())
     }
 }
 
@@ -240,12 +281,15 @@ impl Host for ScriptHost<'_, '_> {
 impl ScriptHost<'_, '_> {
     #[inline]
     fn run(&mut self, id: CommandId, argv: Args<'_>, reply: &mut Reply) -> Result<(), CallError> {
+        // A module's command that has started must finish, so it is not admitted again.
+        if !self.session.suspended_modules.is_empty() {
+            return self.run_module(id, argv, reply);
+        }
         if self.context.is_abandoned() {
             return Err(CallError::Abandoned);
         }
         let info = *self.context.node.commands.info(id);
-        let mergeable = self.context.check_mergeable(id, info.flags);
-        mergeable.map_err(|error| CallError::Refused(error.to_string().into()))?;
+        self.context.check_mergeable(id, info.flags)?;
         self.admit(&info, argv)?;
         if let Some(text) = self.context.denial_in_script(id, argv) {
             return Err(CallError::Refused(text.into()));
@@ -253,24 +297,30 @@ impl ScriptHost<'_, '_> {
         if self.session.sandbox.is_some() && self.run_in_sandbox(id, &info, argv, reply)? {
             return Ok(());
         }
-        let key = self.lock_keys(id, &info, argv)?;
+        self.execute(id, &info, argv, reply)
+    }
+
+    /// Locks the keys of an admitted command, and runs it.
+    pub(super) fn execute(
+        &mut self,
+        id: CommandId,
+        info: &CommandInfo,
+        argv: Args<'_>,
+        reply: &mut Reply,
+    ) -> Result<(), CallError> {
+        let key = self.lock_keys(id, info, argv)?;
         if self.context.conn.speculation.is_some()
-            && !self.context.prepare_undo((id, &info), argv, &mut self.session.locks.locked)
+            && !self.context.prepare_undo((id, info), argv, &mut self.session.locks.locked)
         {
             self.lock_exclusively()?;
+        }
+        if matches!(info.exec, Exec::Module(_)) {
+            return self.run_module(id, argv, reply);
         }
         let ScriptHost { context, session } = self;
         let propagated_len = context.conn.pending_effects.as_ref().map_or(0, PendingEffects::len);
         let start = reply.len();
-        let mut inner = ExecutionContext {
-            node: context.node,
-            worker: context.worker,
-            conn: &mut *context.conn,
-            admission: context.admission,
-            reply,
-            effects: &mut *context.effects,
-            last_tick: &mut *context.last_tick,
-        };
+        let mut inner = context.with_reply(reply);
         if let Exec::Data(run) = info.exec {
             let actor = inner.conn.client.id;
             let data = DataCall { id, flags: info.flags, run, argv, key, slot: None, actor };
@@ -279,7 +329,7 @@ impl ScriptHost<'_, '_> {
                 let needed_slots = inner.effects.take_needed_slots();
                 reply.truncate(start);
                 needed_slots.into_iter().try_for_each(|slot| self.lock_slot(slot, info.flags))?;
-                return self.run(id, argv, reply);
+                return self.execute(id, info, argv, reply);
             }
             inner.finish_command(id, start, outcome, argv);
         } else {
@@ -316,10 +366,8 @@ impl ScriptHost<'_, '_> {
         if session.read_only && (writes || flags.contains(Flags::MAY_REPLICATE)) {
             return Err("ERR Write commands are not allowed from read-only scripts.".into());
         }
-        context
-            .check_atomic_budget(flags)
-            .and_then(|()| context.check_script_effects(flags))
-            .map_err(|error| CallError::Refused(error.to_string().into()))?;
+        context.check_atomic_budget(flags)?;
+        context.check_script_effects(flags)?;
         // Check only before the first write: a script that has written must not be aborted halfway.
         if writes && !session.has_written {
             if let Some(refusal) = context.admission.refusal(flags) {
@@ -338,18 +386,15 @@ impl ScriptHost<'_, '_> {
             }
             return Err(CallError::WouldBlock);
         }
-        if writes && !session.has_written {
-            if session.handle.as_ref().is_some_and(|handle| !handle.try_mark_written()) {
-                return Err(KILLED.into());
-            }
-            session.has_written = true;
+        if writes {
+            session.mark_written()?;
         }
         Ok(())
     }
 
     /// Locks the slots of a command's keys. Returns the key of a single-key command.
     #[inline]
-    fn lock_keys<'k>(
+    pub(super) fn lock_keys<'k>(
         &mut self,
         id: CommandId,
         info: &CommandInfo,
@@ -437,6 +482,10 @@ impl ScriptHost<'_, '_> {
         if session.is_killed() {
             return Err(KILLED.into());
         }
+        if session.caller_is_exclusive {
+            session.waiting_for = Some(ScriptWait::Slot(slot));
+            return Err(CallError::WouldBlock);
+        }
         let is_cluster = context.admission.live.settings.cluster_enabled;
         if is_cluster
             && !context.node.cluster.served_slots.contains(slot)
@@ -444,6 +493,10 @@ impl ScriptHost<'_, '_> {
                 || context.route(slot, flags).is_err())
         {
             return Err(NOT_LOCAL.into());
+        }
+        // A module's command cannot be undone, so its success must not depend on a lock being free.
+        if is_cluster && session.module_depth > 0 && session.locks.locked.slots().next().is_some() {
+            return Err(CROSS_SLOT.into());
         }
         // Taking a free slot cannot deadlock. In a cluster, the lock also excludes slot moves.
         if !is_cluster && self.try_lock_slot(slot) {
@@ -482,12 +535,13 @@ impl ScriptHost<'_, '_> {
 
     /// Takes the multi-slot lock, so that the script may wait for slots.
     #[cold]
-    fn lock_exclusively(&mut self) -> Result<(), CallError> {
+    pub(super) fn lock_exclusively(&mut self) -> Result<(), CallError> {
         let ScriptHost { context, session } = self;
-        if session.locks.exclusive.is_some() {
+        if session.locks.exclusive.is_some() || session.caller_is_exclusive {
             return Ok(());
         }
-        if session.multi_slot_timed_out {
+        // An applier that lacks the lock cannot wait.
+        if session.multi_slot_timed_out || context.admission.is_replay() {
             return Err(CROSS_SLOT.into());
         }
         session.locks.exclusive = context.try_exclusive();

@@ -26,6 +26,7 @@ pub(crate) mod functions;
 mod history;
 mod host;
 pub(crate) mod machines;
+pub(crate) mod module;
 pub(crate) mod registry;
 mod replay;
 mod running;

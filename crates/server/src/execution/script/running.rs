@@ -20,6 +20,7 @@ use crate::execution::call::CommandResult;
 use crate::execution::conn::ReplyMode;
 use crate::execution::execute::ExecutionContext;
 use crate::execution::locking::ExclusiveGuard;
+use crate::execution::worker::Worker;
 use crate::platform::clock::{self, Ticks};
 use crate::services::tracking;
 
@@ -43,7 +44,7 @@ pub(crate) struct RunningScript {
 /// Connection state that a script overrides while it runs.
 pub(super) struct SavedConnState {
     db: DbIndex,
-    reply_mode: ReplyMode,
+    pub(super) reply_mode: ReplyMode,
     /// The script runs in a transaction, which propagates the script's effects.
     pub(super) in_transaction: bool,
 }
@@ -177,7 +178,7 @@ impl ExecutionContext<'_> {
         }
     }
 
-    fn append_script_effects(&mut self, session: &Session) {
+    pub(super) fn append_script_effects(&mut self, session: &Session) {
         let propagated = self.conn.pending_effects.take().expect("set when the script started");
         if propagated.is_empty() {
             return;
@@ -254,9 +255,20 @@ pub(super) fn check_busy(batch: &Batch<'_>, handle: &Arc<ScriptHandle>) {
 
 /// Waits for the resource that the script needs, or yields.
 async fn wait(batch: &mut Batch<'_>, session: &mut Session) {
-    let worker = batch.worker;
-    let handle = session.handle.clone().expect("a suspended script is registered");
-    check_busy(batch, &handle);
+    check_busy(batch, session.handle.as_ref().expect("a suspended script is registered"));
+    wait_for_locks(batch.worker, session).await;
+}
+
+/// Acquires what the session waits for. The caller has a long barrier guard.
+pub(super) async fn wait_for_locks(worker: &Worker, session: &mut Session) {
+    let handle = session.handle.clone();
+    let killed = async {
+        match &handle {
+            Some(handle) => handle.killed().await,
+            None => std::future::pending().await,
+        }
+    };
+
     match session.waiting_for.take() {
         None => tokio::task::yield_now().await,
         Some(ScriptWait::Retry) => tokio::time::sleep(Duration::from_millis(1)).await,
@@ -265,7 +277,7 @@ async fn wait(batch: &mut Batch<'_>, session: &mut Session) {
                 biased;
                 (_barrier_guard, guard) = worker.lock(slot) => session.locks.locked.insert_unordered(guard),
                 // The command is retried, and then rejected.
-                () = handle.killed() => {}
+                () = killed => {}
             }
         }
         Some(ScriptWait::All) => {

@@ -195,7 +195,7 @@ impl ExecutionContext<'_> {
         }
     }
 
-    fn route_script(
+    pub(super) fn route_script(
         &mut self,
         command: (CommandId, Args<'_>, Flags),
         slots: &[Slot],
@@ -222,13 +222,7 @@ impl ExecutionContext<'_> {
     ) -> (RunningScript, Step) {
         let started = session.slice_start;
         let start = self.reply.len();
-        let is_open = |slot| {
-            !self.node.cluster.served_slots.contains(slot)
-                && self.node.cluster.open_slots.is_open(slot)
-        };
-        if session.locks.locked.slots().any(is_open) {
-            session.local_keys = Some(keys.iter().map(<[u8]>::to_vec).collect());
-        }
+        session.note_local_keys(self.node, || keys.iter().collect());
         let saved = SavedConnState::begin(self);
         let step = {
             let mut host = ScriptHost { context: self, session: &mut session };

@@ -35,7 +35,9 @@ pub(super) async fn try_exec(
     let all: Vec<Slot> = if needs.whole_keyspace { Slot::all().collect() } else { Vec::new() };
     let slots = if needs.whole_keyspace { &all } else { &needs.slots };
     let is_cluster = batch.admission.live.settings.cluster_enabled;
-    let mut exclusive = needs.whole_keyspace || (needs.may_discover_keys && !is_cluster);
+    let mut exclusive = needs.whole_keyspace
+        || needs.has_exclusive_module
+        || (needs.may_discover_keys && !is_cluster);
     for (id, argv) in transaction.commands() {
         if matches!(node.commands.info(id).exec, Exec::Script(_)) {
             script::wait_for_barrier(worker, argv).await;
@@ -114,6 +116,10 @@ async fn run<'w>(
             {
                 killed.insert(index, batch.scratch.reply.as_bytes()[start..].to_vec());
             }
+        } else if matches!(info.exec, Exec::Module(_)) {
+            locks =
+                Box::pin(script::module::run_locked(batch, id, argv, locks, &mut barrier_guard))
+                    .await;
         } else {
             if !context.prepare_undo((id, &info), argv, &mut locks.locked) {
                 locks.exclusive = context.try_exclusive();

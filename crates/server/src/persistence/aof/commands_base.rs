@@ -3,6 +3,7 @@
 use std::io::{BufWriter, Write};
 use std::sync::Arc;
 
+use slotward_keyspace::EncodingLimits;
 use slotward_persistence::aof::{Segment, timestamp_line, write_entry};
 use slotward_persistence::{Disk, Replacement};
 use slotward_rdb::{Event, ReadLimits, Reader};
@@ -10,6 +11,7 @@ use slotward_regions::Record;
 use slotward_replication::attachment_unit;
 use slotward_resp::encode_command;
 use slotward_search::index_commands;
+use slotward_types::ModuleTypes;
 
 use crate::node::live::LiveSettings;
 use crate::platform::clock;
@@ -35,7 +37,9 @@ fn rdb_to_commands(
     live: &LiveSettings,
 ) -> anyhow::Result<u64> {
     let limits = ReadLimits::NONE;
-    let mut reader = Reader::new(disk.open(snapshot)?, &live.data.limits, limits);
+    let encodings =
+        EncodingLimits { module_types: ModuleTypes::OPAQUE, ..live.data.limits.clone() };
+    let mut reader = Reader::new(disk.open(snapshot)?, &encodings, limits);
     let mut file = BufWriter::with_capacity(
         1 << 20,
         Replacement::begin(disk.clone(), &format!("temp-{base}"))?,

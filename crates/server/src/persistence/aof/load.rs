@@ -407,7 +407,9 @@ fn check_commands_known(
     let unknown = commands.iter().find(|(_, args)| !node.commands.is_known(*args));
     let Some((_, args)) = unknown else { return Ok(()) };
     let command = String::from_utf8_lossy(&args[0]);
-    bail!("Unknown command '{command}' reading the append only file {name}")
+    bail!(
+        "Unknown command '{command}' reading the append only file {name}. If a module provides it, add loadmodule"
+    )
 }
 
 /// Applies a unit that is not suitable for a batch.

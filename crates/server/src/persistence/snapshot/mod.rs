@@ -16,7 +16,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use slotward_config::Settings;
 use slotward_keyspace::{
-    DbIndex, EntryRef, LargeEntry, SnapshotId, SnapshotSink, WalkCursor, WalkStep,
+    DbIndex, EntryRef, Frozen, LargeEntry, SnapshotId, SnapshotSink, ValueRef, WalkCursor, WalkStep,
 };
 use slotward_rdb::{Dialect, Preamble, RdbOptions, ReplicationAux, Section, Writer};
 use slotward_replication::StreamPoint;
@@ -27,7 +27,7 @@ use slotward_types::{Epoch, Slot, slot_of};
 use crate::node::Node;
 use crate::platform::barrier::Participant;
 use crate::platform::clock;
-use crate::platform::threads::{Yielder, at_low_priority};
+use crate::platform::threads::{Yielder, allow_preemption, at_low_priority, is_starved};
 pub(crate) use crate::services::pressure::Pressure;
 use crate::services::pressure::{PendingEntry, needs_priority};
 use crate::services::regions::POSITIONS_AUX;
@@ -77,7 +77,11 @@ impl Progress {
         (self.keys.load(Ordering::Relaxed) as f64 / total as f64).min(1.0)
     }
 
+    /// Call on a thread with a low priority.
     fn needs_priority(&self) -> bool {
+        if is_starved() {
+            self.needs_priority.store(true, Ordering::Relaxed);
+        }
         self.needs_priority.load(Ordering::Relaxed)
     }
 
@@ -326,6 +330,7 @@ impl Snapshot {
         mut self,
         mut emit: impl FnMut(Vec<u8>) -> io::Result<()> + Send,
     ) -> io::Result<u64> {
+        allow_preemption();
         let mut cursor =
             self.sink.slots.clone().map_or_else(WalkCursor::default, WalkCursor::within);
         let mut yielder = Yielder::new();
@@ -381,6 +386,12 @@ impl Snapshot {
             }
             // The newest comes first, since a writer may be waiting for it.
             while let Some((entry, _pending)) = self.sink.next_large() {
+                // The writer cannot report that a module has failed to save a value.
+                if let Frozen::Lent(value) = &entry.value
+                    && let ValueRef::Module(value) = value.get()
+                {
+                    value.object.save().map_err(io::Error::other)?;
+                }
                 self.sink.writer.lock().large_entry(entry, &mut *emit)?;
             }
             self.emit_chunks(&mut yielder, emit)?;

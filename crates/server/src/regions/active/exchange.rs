@@ -1,147 +1,179 @@
-//! The periodic exchange with the other region. Each master learns the other's masters and time.
-//! The coordinator, the first of [`members::masters`], also completes a `join` or a `leave`.
+//! The periodic exchange with each other region. A master learns that region's masters and time, and
+//! what it knows about the members.
 
 use std::convert::Infallible;
+use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use slotward_crdt::CLOCK_SKEW_MS_MAX;
+use slotward_crdt::{CLOCK_SKEW_MS_MAX, RegionId};
 use slotward_regions::active::{Membership, Phase};
 use slotward_topology::SlotRanges;
-use slotward_types::NodeId;
 use tokio::time::{sleep, timeout};
 
 use super::HEARTBEAT_INTERVAL;
 use super::membership::{self, NOT_ACTIVE, committed};
-use super::protocol::{ActiveRequest, Summary};
-use super::session::Session;
+use super::protocol::{ActiveRequest, Envelope, Summary};
+use super::route::{self, Destination};
+use super::session::{Peer, Session};
 use crate::node::Node;
 use crate::platform::clock;
 use crate::platform::random::random_bytes;
 use crate::regions::connection::Connection;
 use crate::regions::exchange::{ADDRESSES_MAX, source_masters};
 use crate::regions::master::Master;
-use crate::regions::protocol::{Hello, Request};
-use crate::regions::status::{PEER_TIMEOUT, report};
-use crate::regions::{RETRY_DELAY, dial, members, pairing};
+use crate::regions::protocol::Request;
+use crate::regions::status::report;
+use crate::regions::{RETRY_DELAY, dial};
 
-/// Connects to a node of the other region, preferably at `first`. `None` selects any master.
-pub(in crate::regions) async fn connect(
-    node: &Arc<Node>,
+/// Failures are not reported for this long, since regions learn of a new member one after the other.
+const QUIET_TIME: Duration = Duration::from_secs(2);
+/// The interval at which a direct connection is tried while another region relays.
+const DIRECT_RETRY_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Returns the peer's summary and, in merge version 2, its membership.
+async fn call(
+    connection: &mut Connection,
     own: &Membership,
-    target: Option<NodeId>,
-    first: Option<String>,
-) -> anyhow::Result<Connection> {
-    let known = first.iter().chain(&own.seeds).chain(&own.peer_addresses);
-    dial::any(node, &Vec::from_iter(known.cloned()), Hello { target, from: None }).await
+    to: RegionId,
+    address: Option<String>,
+) -> anyhow::Result<(Summary, Option<Membership>)> {
+    if !own.has_v2() {
+        let request = ActiveRequest::ExchangeV1 { from: own.into(), address };
+        return Ok((connection.call(&Request::Active(request)).await?, None));
+    }
+    let request = ActiveRequest::Exchange { envelope: Envelope { from: own.clone(), to }, address };
+    let (summary, theirs) = connection.call(&Request::Active(request)).await?;
+    Ok((summary, Some(theirs)))
 }
 
-/// Fails unless the other region replies as a member.
-pub(super) async fn probe(node: &Arc<Node>, own: &Membership) -> anyhow::Result<()> {
-    let request = Request::Active(ActiveRequest::Exchange { from: own.clone(), address: None });
-    let call = async { connect(node, own, None, None).await?.call::<Summary>(&request).await };
-    timeout(PEER_TIMEOUT, call).await.ok().context("the request timed out")?.map(drop)
+/// Fails unless a peer replies as a member.
+pub(super) async fn probe(
+    node: &Arc<Node>,
+    own: &Membership,
+    peer: RegionId,
+) -> anyhow::Result<()> {
+    let destination = Destination::new(node, own, peer);
+    let call = async { call(&mut destination.connect().await?, own, peer, None).await };
+    timeout(destination.time_limit(), call).await.ok().context("the request timed out")?.map(drop)
 }
 
 pub(super) async fn reply(
     node: &Arc<Node>,
-    from: &Membership,
+    envelope: &Envelope,
     address: Option<String>,
-) -> anyhow::Result<Summary> {
+) -> anyhow::Result<(Summary, Membership)> {
     // A node without a lease may have an outdated topology.
     Master::new(node)?;
-    let own = membership::ensure_peer(node, from)?;
-    if let Some(address) = address.filter(|address| !own.peer_addresses.contains(address)) {
-        let mut next = own.clone();
-        next.peer_addresses.insert(0, address);
-        next.peer_addresses.truncate(ADDRESSES_MAX);
-        membership::advance(node, &own, Some(next)).await?;
+    let own = membership::ensure_peer(node, envelope)?;
+    let mut next = own.clone();
+    next.merge(&envelope.from);
+    if let Some((peer, address)) = next.member_mut(envelope.from.id).zip(address)
+        && !peer.addresses.contains(&address)
+    {
+        peer.addresses.insert(0, address);
+        peer.addresses.truncate(ADDRESSES_MAX);
     }
+    membership::advance(node, &own, Some(next)).await?;
     let mut masters = source_masters(node).await;
     if !node.is_cluster() {
         masters.iter_mut().for_each(|master| master.slots = SlotRanges::full());
     }
-    Ok(Summary { masters, now: clock::unix_now().0 })
+    Ok((Summary { masters, now: clock::unix_now().0 }, own))
 }
 
 impl Session {
-    pub(super) async fn keep_exchanging(&self) {
-        // The first failure is not reported: the regions commit a join one after the other.
-        let Err(_first) = self.exchange(false).await;
+    pub(super) async fn keep_exchanging(self: Rc<Self>, peer: Rc<Peer>) {
+        let started_at = Instant::now();
+        let mut is_retry = false;
         loop {
-            sleep(RETRY_DELAY).await;
-            let Err(error) = self.exchange(true).await;
-            let problem = &self.node.regions.stats.peer_error;
-            report(problem, format!("cannot reach the other region: {error:#}"));
+            let result = tokio::select! {
+                result = self.exchange(&peer, is_retry) => result.map(drop),
+                () = self.find_direct_route(&peer) => Ok(()),
+            };
+            peer.is_reachable.set(false);
+            is_retry = result.is_err();
+            if let Err(error) = result {
+                if started_at.elapsed() > QUIET_TIME {
+                    report(&peer.problem, format!("cannot reach region {}: {error:#}", peer.name));
+                }
+                sleep(RETRY_DELAY).await;
+            }
         }
     }
 
-    async fn exchange(&self, is_retry: bool) -> anyhow::Result<Infallible> {
+    /// Any one address may lead to a node that accepts connections, but cannot serve.
+    fn at_random_address<'a>(&'a self, own: &'a Membership, peer: &Peer) -> Destination<'a> {
+        let [random] = random_bytes();
+        let first = own
+            .peer(peer.id)
+            .and_then(|it| it.seeds.iter().chain(&it.addresses).cycle().nth(random.into()));
+        Destination { first: first.cloned(), ..Destination::new(&self.node, own, peer.id) }
+    }
+
+    /// Returns when a region that was reached through others can be reached directly.
+    async fn find_direct_route(&self, peer: &Peer) {
+        loop {
+            sleep(DIRECT_RETRY_INTERVAL).await;
+            if !route::current(&self.node, peer.id).is_empty()
+                && let Some(own) = committed(&self.node)
+                && self.at_random_address(&own, peer).try_route(&[]).await.is_ok()
+            {
+                return;
+            }
+        }
+    }
+
+    async fn exchange(&self, peer: &Peer, is_retry: bool) -> anyhow::Result<Infallible> {
         let node = &self.node;
         let own = committed(node).context(NOT_ACTIVE)?;
-        // The first address may lead to a node that accepts connections, but cannot serve.
-        let [random] = random_bytes();
-        let other = own.peer_addresses.iter().cycle().nth(random.into());
-        let was_connected = self.has_connected.replace(false);
-        let first = other.filter(|_| is_retry && was_connected).cloned();
-        let mut connection = connect(node, &own, None, first).await?;
-        self.has_connected.set(true);
+        let destination = if is_retry {
+            self.at_random_address(&own, peer)
+        } else {
+            Destination::new(node, &own, peer.id)
+        };
+        let mut connection = destination.connect().await?;
         loop {
             let own = committed(node).context(NOT_ACTIVE)?;
-            let me = node.cluster.slot_map.load().me();
-            let is_coordinator = members::masters(node).first().map(|first| first.id) == me;
             if matches!(own.phase, Phase::Active | Phase::Leaving) {
-                let address = is_coordinator.then(|| dial::own_endpoint(node).announced);
-                let request = ActiveRequest::Exchange { from: own.clone(), address };
+                let address = self.is_coordinator().then(|| dial::own_endpoint(node).announced);
                 let sent_at = clock::unix_now().0;
-                self.on_summary(connection.call(&Request::Active(request)).await?, sent_at);
-            }
-            if is_coordinator {
-                coordinate(node, &mut connection, &own).await?;
+                let (summary, theirs) = call(&mut connection, &own, peer.id, address).await?;
+                self.on_summary(&own, peer, summary, sent_at);
+                if let Some(theirs) = theirs.filter(|_| self.is_coordinator()) {
+                    let mut next = own.clone();
+                    next.merge(&theirs);
+                    membership::advance(node, &own, Some(next)).await?;
+                }
             }
             sleep(HEARTBEAT_INTERVAL).await;
         }
     }
 
-    fn on_summary(&self, summary: Summary, sent_at: i64) {
-        self.sources.replace(summary.masters);
-        self.peer_time.set(Some((summary.now, Instant::now())));
+    fn on_summary(&self, own: &Membership, peer: &Peer, summary: Summary, sent_at: i64) {
+        peer.sources.replace(summary.masters);
+        peer.time.set(Some((summary.now, Instant::now())));
+        peer.is_reachable.set(true);
         // The other clock was read at some point between the request and the reply.
         let skew = (sent_at - summary.now).max(summary.now - clock::unix_now().0);
-        let problem = &self.node.regions.stats.peer_error;
+        let name = &peer.name;
         if skew > CLOCK_SKEW_MS_MAX {
-            report(problem, "the regions' clocks differ by over 5 s: synchronize them".to_owned());
+            report(
+                &peer.problem,
+                format!(
+                    "the clocks of this region and {name} differ by over 5 s: synchronize them"
+                ),
+            );
+        } else if let Some(relay) =
+            route::current(&self.node, peer.id).first().and_then(|id| own.peer(*id))
+        {
+            report(
+                &peer.problem,
+                format!("region {name} can only be reached through {}", relay.name),
+            );
         } else {
-            *problem.lock() = None;
+            *peer.problem.lock() = None;
         }
     }
-}
-
-/// Takes the next step of a `join` or `leave`, if one is due.
-async fn coordinate(
-    node: &Arc<Node>,
-    peer: &mut Connection,
-    own: &Membership,
-) -> anyhow::Result<()> {
-    let next = match own.phase {
-        Phase::Joining => {
-            let addresses = match pairing::region_facts(node).await {
-                Ok(facts) => pairing::announced_addresses(&facts),
-                // A node that has failed since `join` checked it must not hold up the rest.
-                Err(_) => vec![dial::own_endpoint(node).announced],
-            };
-            peer.call::<()>(&Request::Active(ActiveRequest::Admit(own.founder(addresses)))).await?;
-            Some(Phase::Active)
-        }
-        // Once the other region has forgotten this one, it acknowledges nothing more. That it had
-        // everything is therefore committed first.
-        Phase::Leaving if super::region_status(node).await.is_drained() => Some(Phase::Left),
-        Phase::Left => {
-            peer.call::<()>(&Request::Active(ActiveRequest::Remove(own.clone()))).await?;
-            None
-        }
-        Phase::Active | Phase::Leaving => return Ok(()),
-    };
-    membership::advance(node, own, next.map(|phase| Membership { phase, ..own.clone() })).await
 }

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use anyhow::ensure;
-use slotward_commands::{KeyspaceStore, push_edit};
+use slotward_commands::KeyspaceStore;
 use slotward_crdt::{Delta, Edit, Merged, Report, SlotState, Store};
 use slotward_keyspace::DbIndex;
 use slotward_resp::OwnedArgs;
@@ -13,7 +13,7 @@ use slotward_topology::SlotRanges;
 use slotward_types::Slot;
 use tokio::task::yield_now;
 
-use super::session::Session;
+use super::session::{Peer, Session};
 use super::slot_access::HeldSlot;
 use crate::execution::apply::Applier;
 use crate::execution::blocking;
@@ -21,7 +21,6 @@ use crate::execution::eviction::{self, MemoryStatus};
 use crate::node::Node;
 use crate::persistence::rollback;
 use crate::platform::clock;
-use crate::services::regions::active::REGIONS;
 
 /// Merges may exceed `maxmemory` by this fraction, since both regions fill up at the same time.
 const MARGIN_DIVISOR: u64 = 10;
@@ -50,7 +49,7 @@ impl Plan {
             if has_limit {
                 growth += store.growth(&edit);
             }
-            push_edit(edit, &mut commands);
+            store.push_edit(&edit, &mut commands);
         };
         let active = &node.regions.active;
         let now = active.timestamp(clock::unix_now());
@@ -68,6 +67,7 @@ impl Session {
     /// Merges a delta, if it is still accepted once its slot is locked.
     pub(super) async fn merge(
         &self,
+        peer: &Peer,
         applier: &mut Applier<'_>,
         delta: Delta,
         is_accepted: &dyn Fn() -> bool,
@@ -91,7 +91,7 @@ impl Session {
         }
         let is_applied =
             node.owns(slot) && self.merge_held(applier, delta, may_evict, &mut held).await?;
-        self.receiver.borrow_mut().on_delta(slot, is_applied);
+        peer.receiver.borrow_mut().on_delta(slot, is_applied);
         Ok(())
     }
 
@@ -122,7 +122,7 @@ impl Session {
         let loss = self
             .metadata()
             .clock(slot)
-            .and_then(|clock| self.recovery.borrow().loss(slot, &clock, REGIONS));
+            .and_then(|clock| self.recovery.borrow().loss(slot, &clock, &self.regions));
         let (plan, _memory) =
             held.read(move |node, store| Plan::new(node, store, &delta, loss)).await?;
         let Some(Plan { commands, merged, added_bytes }) = plan? else { return Ok(false) };

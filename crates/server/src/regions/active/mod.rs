@@ -5,11 +5,14 @@
 //!
 //! Rule numbers refer to docs/internals/active-active.md.
 
+mod coordinator;
 mod exchange;
 mod membership;
 mod merge;
+mod messages;
 mod preflight;
 pub(super) mod protocol;
+pub(super) mod route;
 mod session;
 mod slot_access;
 mod source;
@@ -20,24 +23,24 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-pub(super) use exchange::connect;
-pub(crate) use membership::{committed, join, leave};
+pub(crate) use membership::{committed, join, leave, remove_by_name};
+pub(crate) use messages::forward;
 use slotward_crdt::Metadata;
 use slotward_keyspace::Listener;
+use slotward_regions::active::{Membership, PairMembership};
 use slotward_types::Slot;
-pub(super) use source::adopt_link;
+
 pub(super) use status::info;
 pub(crate) use status::{peer_status, region_status};
 use tokio::task::{JoinHandle, yield_now};
 use tokio::time::sleep;
 
-use self::protocol::ActiveRequest;
+use self::protocol::{ActiveRequest, Envelope, Purpose};
 use super::connection::Connection;
 use super::master::Master;
 use crate::execution::worker::Worker;
 use crate::node::Node;
 use crate::platform::clock;
-use crate::services::regions::active::REGIONS;
 
 /// The interval of heartbeats, of changes to subscriptions and of garbage collection.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(200);
@@ -63,6 +66,7 @@ pub(super) async fn supervise(worker: Rc<Worker>) {
             session = Some(session::start(&worker, master, membership));
         }
         super::run_if(node, || has_leftovers(node), || node.forget_other_groups()).await;
+        messages::drop_stale(node);
         let metadata = active.used_metadata();
         if let Some(metadata) = metadata.filter(|metadata| metadata.bytes() > 0) {
             collect_garbage(metadata).await;
@@ -102,8 +106,9 @@ fn has_leftovers(node: &Arc<Node>) -> bool {
 fn hides_expiry_from_caches(node: &Node) -> bool {
     let Some(metadata) = node.regions.active.used_metadata() else { return false };
     let overdue = clock::unix_now().0 - CACHE_FLUSH_INTERVAL.as_millis() as i64;
+    let regions = node.regions.active.counted();
     let is_held =
-        |slot| metadata.clock(slot).is_some_and(|it| it.expiry_horizon(REGIONS).0 < overdue);
+        |slot| metadata.clock(slot).is_some_and(|it| it.expiry_horizon(&regions).0 < overdue);
     node.tracking.is_used()
         && node.keyspace.due_slots(clock::unix_now(), 0..Slot::COUNT).any(is_held)
 }
@@ -125,6 +130,22 @@ async fn collect_garbage(metadata: &Metadata) {
     }
 }
 
+/// Serves a dedicated connection on the applier thread, until it fails.
+pub(super) fn attach(
+    node: &Node,
+    mut connection: Connection,
+    envelope: Envelope,
+    purpose: Purpose,
+) {
+    node.spawn_on_applier(move |worker| async move {
+        let Err(error) = match purpose {
+            Purpose::Link => source::serve(&mut connection, &envelope).await,
+            Purpose::Messages => messages::receive(&worker, &mut connection, &envelope).await,
+        };
+        connection.close_with(&error).await;
+    });
+}
+
 /// Replies to a request on `region-port`.
 pub(super) async fn reply(
     node: &Arc<Node>,
@@ -135,19 +156,46 @@ pub(super) async fn reply(
         ActiveRequest::CheckNode { with_keys } => {
             connection.reply(&preflight::check_node(node, with_keys).await?).await
         }
-        ActiveRequest::CheckFounder => {
-            connection.reply(&preflight::check_region(node, true).await?).await
+        ActiveRequest::CheckJoinV1 | ActiveRequest::AdmitV1(_) => {
+            anyhow::bail!("the joining region lacks the feature active-active-v2: upgrade it")
         }
-        ActiveRequest::Admit(founder) => {
-            connection.reply(&membership::admit(node, &founder).await?).await
+        ActiveRequest::RemoveV1(leaver) => {
+            connection.reply(&membership::remove(node, &leaver.into()).await?).await
+        }
+        ActiveRequest::ExchangeV1 { from, address } => {
+            let (summary, _) = exchange::reply(node, &from.into(), address).await?;
+            connection.reply(&summary).await
+        }
+        ActiveRequest::MasterReportV1 => {
+            connection.reply(&status::master_report(node).status).await
+        }
+        ActiveRequest::RegionStatusV1 => {
+            let status = region_status(node).await;
+            connection
+                .reply(&(status.region.as_ref().map(PairMembership::from), status.masters))
+                .await
+        }
+        ActiveRequest::CheckVersion => {
+            connection.reply(&preflight::check_version(node).await?).await
+        }
+        ActiveRequest::CheckJoin => {
+            // The keys of a member have been checked before.
+            let facts = preflight::check_region(node, committed(node).is_none()).await?;
+            let group = committed(node).unwrap_or_else(|| {
+                Membership::founding(membership::describe(membership::next_group(node), &facts))
+            });
+            connection.reply(&(facts, group)).await
+        }
+        ActiveRequest::Admit { group, new, founder } => {
+            connection.reply(&membership::admit(node, group, &new, &founder).await?).await
         }
         ActiveRequest::Remove(leaver) => {
             connection.reply(&membership::remove(node, &leaver).await?).await
         }
-        ActiveRequest::Exchange { from, address } => {
-            connection.reply(&exchange::reply(node, &from, address).await?).await
+        ActiveRequest::Exchange { envelope, address } => {
+            connection.reply(&exchange::reply(node, &envelope, address).await?).await
         }
-        ActiveRequest::NodeStatus => connection.reply(&status::node_status(node)).await,
+        ActiveRequest::MasterReport => connection.reply(&status::full_report(node)).await,
         ActiveRequest::RegionStatus => connection.reply(&region_status(node).await).await,
     }
 }

@@ -5,13 +5,13 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
-use slotward_commands::is_mergeable;
+use slotward_commands::Merge;
 use slotward_crdt::{Error, KeyName};
 use slotward_keyspace::{Db, DbIndex, ExpiryPolicy, Locked};
 use tokio::sync::oneshot;
 use tokio::task::{JoinSet, yield_now};
 
-use super::protocol::ActiveRequest;
+use super::protocol::{ActiveRequest, MasterReport};
 use crate::execution::worker::Worker;
 use crate::node::Node;
 use crate::platform::clock;
@@ -29,7 +29,7 @@ const UNKNOWN_REQUEST: &str = "damaged block";
 /// Names the likely cause if a node could not decode a request.
 pub(super) fn explain(error: anyhow::Error) -> anyhow::Error {
     if error.to_string().starts_with(UNKNOWN_REQUEST) {
-        return anyhow::anyhow!("its version lacks the feature active-active: upgrade it");
+        return anyhow::anyhow!("its version lacks the feature active-active-v2: upgrade it");
     }
     error
 }
@@ -42,14 +42,9 @@ pub(super) async fn check_region(
     if let Some(region) = pairing::committed(node) {
         bail!("it is paired with region {}: run slotward cluster unfollow first", region.peer_name);
     }
-    if let Some(own) = super::committed(node) {
-        bail!(
-            "it is already active with region {}, and two regions are the limit: see slotward cluster leave",
-            own.peer_name
-        );
-    }
+
     let facts = pairing::region_facts(node).await?;
-    check_sentinels(node).await?;
+    check_version(node).await?;
     let mut checks = JoinSet::new();
     for member in members::all(node) {
         let node = node.clone();
@@ -71,13 +66,23 @@ pub(super) async fn check_region(
     Ok(facts)
 }
 
+/// Fails unless all nodes and sentinels have the current merge version.
+pub(super) async fn check_version(node: &Arc<Node>) -> anyhow::Result<()> {
+    for member in members::all(node) {
+        let request = Request::Active(ActiveRequest::MasterReport);
+        let reply = dial::member(node, member.id).await?.call::<MasterReport>(&request).await;
+        reply.map_err(explain).context(member.address)?;
+    }
+    check_sentinels(node).await
+}
+
 /// An older leader would append the membership without understanding it.
 async fn check_sentinels(node: &Node) -> anyhow::Result<()> {
     let deadline = Instant::now() + FEATURES_TIMEOUT;
     while !node.regions.active.is_supported.load(Ordering::Relaxed) {
         ensure!(
             Instant::now() < deadline,
-            "not all of its sentinels have the feature active-active: upgrade them"
+            "not all of its sentinels have the feature active-active-v2: upgrade them"
         );
         tokio::time::sleep(crate::regions::TICK).await;
     }
@@ -119,7 +124,7 @@ async fn check_keys(worker: &Worker) -> Result<(), Error> {
                 for _ in 0..BUCKETS_PER_LOCK {
                     let Some(cursor) = next else { break };
                     let cursor = view.scan_slot(slot, cursor, &mut |entry| {
-                        if !is_mergeable(entry.value) {
+                        if Merge::of(entry.value) == Merge::Never {
                             found = Some(KeyName { db: db.0, name: entry.key.to_vec() });
                         }
                     });
@@ -134,7 +139,7 @@ async fn check_keys(worker: &Worker) -> Result<(), Error> {
     Ok(())
 }
 
-/// Checks that a joining node fits the founder's nodes.
+/// Checks that a joining node fits the nodes of a member.
 pub(super) fn check_match(
     own: &NodeFacts,
     peers: &[NodeFacts],

@@ -1,4 +1,5 @@
-//! A master's part in its group, for one epoch: heartbeats, and the state that its links share.
+//! A master's part in its group, for one epoch and one roster: heartbeats, and the state that its
+//! links share.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -8,15 +9,16 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use anyhow::ensure;
+use parking_lot::Mutex;
 use slotward_crdt::{
-    CLOCK_SKEW_MS_MAX, Identity, LinkId, Metadata, Note, Receiver, Recovery, RegionId, Timestamp,
-    may_send,
+    CLOCK_SKEW_MS_MAX, Identity, LinkId, Metadata, Note, REGIONS_MAX, Receiver, Recovery, RegionId,
+    Timestamp, may_send,
 };
-use slotward_regions::active::{ActiveMaster, Membership};
+use slotward_regions::active::{ActiveMaster, Membership, Roster};
 use slotward_tasks::spawn_local;
 use slotward_topology::SlotRanges;
 use slotward_types::{NodeId, Slot};
-use tokio::task::JoinHandle;
+use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::sleep;
 
 use super::HEARTBEAT_INTERVAL;
@@ -26,7 +28,7 @@ use crate::platform::clock;
 use crate::regions::master::Master;
 use crate::regions::protocol::SourceMaster;
 use crate::services::regions::Mode;
-use crate::services::regions::active::{NO_TIME_LIMIT, REGIONS, identity};
+use crate::services::regions::active::NO_TIME_LIMIT;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// How far timestamps may lead the other region's clock. It leaves a margin for that region's
@@ -37,20 +39,32 @@ thread_local! {
     static CURRENT: RefCell<Weak<Session>> = const { RefCell::new(Weak::new()) };
 }
 
+/// Another region.
+pub(super) struct Peer {
+    pub(super) id: RegionId,
+    pub(super) name: String,
+    pub(super) receiver: RefCell<Receiver>,
+    /// Its masters.
+    pub(super) sources: RefCell<Vec<SourceMaster>>,
+    /// Its Unix time in milliseconds, and when that arrived.
+    pub(super) time: Cell<Option<(i64, Instant)>>,
+    /// Whether the last exchange succeeded.
+    pub(super) is_reachable: Cell<bool>,
+    pub(super) problem: Mutex<Option<String>>,
+}
+
 pub(super) struct Session {
     pub(super) worker: Rc<Worker>,
     pub(super) node: Arc<Node>,
-    master: Master,
+    pub(super) master: Master,
     identity: Identity,
-    pub(super) peer: RegionId,
-    pub(super) receiver: RefCell<Receiver>,
+    roster: Roster,
+    /// The regions that must acknowledge a write, including this one.
+    pub(super) regions: Vec<RegionId>,
+    peers: Vec<Rc<Peer>>,
     pub(super) recovery: RefCell<Recovery>,
-    /// The other region's masters.
-    pub(super) sources: RefCell<Vec<SourceMaster>>,
-    /// The other region's Unix time in milliseconds, and when it arrived.
-    pub(super) peer_time: Cell<Option<(i64, Instant)>>,
-    /// Whether the last exchange got as far as a connection.
-    pub(super) has_connected: Cell<bool>,
+    /// What holds up a change of the membership.
+    pub(super) problem: Mutex<Option<String>>,
     /// The number of heartbeats so far.
     pub(super) heartbeats: Cell<u64>,
     /// Slots whose last delta did not fit in memory, and when it arrived.
@@ -63,24 +77,34 @@ pub(super) struct Session {
     leaving_since: Cell<Option<Timestamp>>,
 }
 
-/// Starts a session, which ends with the master's epoch or the membership.
+/// Starts a session, which ends with the master's epoch or when the members change. All links and
+/// reports thus belong to one set of regions.
 pub(super) fn start(
     worker: &Rc<Worker>,
     master: Master,
     membership: &Membership,
 ) -> JoinHandle<()> {
-    let peer = if membership.is_founder { RegionId::SECOND } else { RegionId::FOUNDER };
+    let active = &worker.node.regions.active;
+    let peers = membership.peers().map(|member| Peer {
+        id: member.id,
+        name: member.name.clone(),
+        receiver: RefCell::new(Receiver::new(member.id, active.metadata())),
+        sources: RefCell::default(),
+        time: Cell::default(),
+        is_reachable: Cell::default(),
+        problem: Mutex::default(),
+    });
+    *active.roster.lock() = membership.roster().collect();
     let session = Rc::new(Session {
         worker: worker.clone(),
         node: master.node.clone(),
         master,
-        identity: identity(membership),
-        peer,
-        receiver: RefCell::new(Receiver::new(peer, worker.node.regions.active.metadata())),
+        identity: membership.identity(),
+        roster: membership.roster().collect(),
+        regions: membership.counted(),
+        peers: peers.map(Rc::new).collect(),
         recovery: RefCell::default(),
-        sources: RefCell::default(),
-        peer_time: Cell::default(),
-        has_connected: Cell::default(),
+        problem: Mutex::default(),
         heartbeats: Cell::default(),
         stopped: RefCell::default(),
         busy: RefCell::default(),
@@ -89,14 +113,24 @@ pub(super) fn start(
     });
     CURRENT.set(Rc::downgrade(&session));
     spawn_local(async move {
+        let mut exchanges = JoinSet::new();
+        for peer in &session.peers {
+            exchanges.spawn_local(session.clone().keep_exchanging(peer.clone()));
+        }
         tokio::select! {
-            () = session.keep_exchanging() => {}
+            () = session.keep_coordinating() => {}
             () = session.run() => {}
+        }
+        drop(exchanges);
+        // The next session would not know that a slot is still being merged.
+        while !session.busy.borrow().is_empty() {
+            sleep(POLL_INTERVAL).await;
         }
         let regions = &session.node.regions;
         regions.active.time_limit.store(NO_TIME_LIMIT, Ordering::Relaxed);
         regions.active.expiry_horizon.store(0, Ordering::Relaxed);
-        regions.active.heard_at.store(0, Ordering::Relaxed);
+        regions.active.heard_at.iter().for_each(|at| at.store(0, Ordering::Relaxed));
+        regions.active.unconfirmed.store(0, Ordering::Relaxed);
         regions.active.stable_at.store(0, Ordering::Relaxed);
         *regions.active.status.lock() = ActiveMaster::default();
         *regions.stats.peer_error.lock() = None;
@@ -110,14 +144,17 @@ impl Session {
         CURRENT.with_borrow(Weak::upgrade).filter(|session| session.is_current())
     }
 
-    /// Whether the epoch and the membership last. Nothing is merged afterwards (rule 14).
+    /// Whether the epoch and the roster last. Nothing is merged afterwards (rule 14).
     pub(super) fn is_current(&self) -> bool {
         let membership = self.node.regions.active.membership.load();
-        self.master.is_current() && membership.as_deref().map(identity) == Some(self.identity)
+        let is_same = |own: &Membership| {
+            own.identity() == self.identity && own.roster().eq(self.roster.iter().copied())
+        };
+        self.master.is_current() && membership.as_deref().is_some_and(is_same)
     }
 
     pub(super) fn ensure_current(&self) -> anyhow::Result<()> {
-        ensure!(self.is_current(), "the shard has a new master, or its region has left");
+        ensure!(self.is_current(), "the shard has a new master, or the regions have changed");
         Ok(())
     }
 
@@ -160,7 +197,11 @@ impl Session {
     /// Whether clocks may change without their slots' locks. During a handoff, the target would
     /// not learn of it (rule 18).
     pub(super) fn may_change_clocks(&self) -> bool {
-        self.is_writable() && !self.node.cluster.moves.is_handing_off()
+        // A slot may have arrived from a master that already counts a new region.
+        let committed = self.node.cluster.slot_map.load().topology().regions.version;
+        self.is_writable()
+            && !self.node.cluster.moves.is_handing_off()
+            && self.node.regions.version.load(Ordering::Acquire) >= committed
     }
 
     pub(super) async fn wait_until(&self, condition: impl Fn() -> bool) -> anyhow::Result<()> {
@@ -187,11 +228,14 @@ impl Session {
     }
 
     async fn run(self: &Rc<Self>) {
-        let mut links = BTreeMap::<NodeId, JoinHandle<()>>::new();
+        let mut links = BTreeMap::<(RegionId, NodeId), JoinHandle<()>>::new();
         let mut link_ids = (0..).map(LinkId);
         while self.is_current() {
-            if let Some((time, at)) = self.peer_time.get() {
-                let limit = time + at.elapsed().as_millis() as i64 + TIME_LEAD_MS_MAX;
+            // One region with a slow clock must not hold back the timestamps for the others.
+            let times = self.peers.iter().filter_map(|peer| peer.time.get());
+            if let Some(time) = times.map(|(time, at)| time + at.elapsed().as_millis() as i64).max()
+            {
+                let limit = time + TIME_LEAD_MS_MAX;
                 self.node.regions.active.time_limit.store(limit, Ordering::Relaxed);
             }
             let owned = self.heartbeat();
@@ -202,11 +246,14 @@ impl Session {
                 crate::regions::run_if(&self.node, || self.may_change_clocks(), open).await;
             }
             links.retain(|_, task| !task.is_finished());
-            for source in self.sources.borrow().iter().filter(|it| it.slots.intersects(&owned)) {
-                links.entry(source.id).or_insert_with(|| {
-                    let link = link_ids.next().expect("the range is endless");
-                    spawn_local(self.clone().run_link(link, source.clone()))
-                });
+            for peer in self.peers.iter().filter(|peer| peer.is_reachable.get()) {
+                for source in peer.sources.borrow().iter().filter(|it| it.slots.intersects(&owned))
+                {
+                    links.entry((peer.id, source.id)).or_insert_with(|| {
+                        let link = link_ids.next().expect("the range is endless");
+                        spawn_local(self.clone().run_link(peer.clone(), link, source.clone()))
+                    });
+                }
             }
             sleep(HEARTBEAT_INTERVAL).await;
         }
@@ -220,7 +267,7 @@ impl Session {
             let recovery = &mut self.recovery.borrow_mut();
             self.node.append_notes(&self.metadata().heartbeat(
                 &self.idle_slots(),
-                REGIONS,
+                &self.regions,
                 recovery,
                 self.now(),
             ));
@@ -229,13 +276,24 @@ impl Session {
         owned
     }
 
+    fn problems(&self, unconfirmed: usize) -> Option<String> {
+        let all = [&self.problem].into_iter().chain(self.peers.iter().map(|peer| &peer.problem));
+        let mut problems: Vec<String> = all.filter_map(|problem| problem.lock().clone()).collect();
+        if !problems.is_empty() && unconfirmed > 0 && self.peers.len() > 1 {
+            problems.push(format!("{unconfirmed} slots exchange no writes until every region has answered or is removed"));
+        }
+        (!problems.is_empty()).then(|| problems.join("; "))
+    }
+
     /// Publishes the state of the slots. Returns whether all of them have metadata.
     fn publish(&self, owned: &SlotRanges) -> bool {
         let regions = &self.node.regions;
-        if regions.gate().mode() == Mode::Leaving && self.leaving_since.get().is_none() {
+        if regions.gate().mode() != Mode::Leaving {
+            self.leaving_since.set(None);
+        } else if self.leaving_since.get().is_none() {
             self.leaving_since.set(Some(self.now()));
         }
-        let receiver = self.receiver.borrow();
+        let receivers: Vec<_> = self.peers.iter().map(|peer| peer.receiver.borrow()).collect();
         let recovery = self.recovery.borrow();
         let mut stopped = self.stopped.borrow_mut();
         stopped.retain(|slot, _| owned.contains(*slot));
@@ -246,26 +304,37 @@ impl Session {
             ..ActiveMaster::default()
         };
         let mut horizon = clock::unix_now();
-        let mut heard_at = horizon;
+        let mut heard_at = [horizon; REGIONS_MAX];
+        let mut unconfirmed = 0;
         let mut stable_at = horizon;
         let mut is_drained = true;
         for slot in owned.slots() {
             let Some(clock) = self.metadata().clock(slot) else { return false };
-            heard_at = heard_at.min(clock.expiry_horizon(REGIONS));
+            for region in &self.regions {
+                let earliest = &mut heard_at[region.index()];
+                *earliest = clock.progress.heard[*region].millis().min(*earliest);
+            }
+            unconfirmed += usize::from(!clock.is_confirmed());
             if clock.is_confirmed() && !stopped.contains_key(&slot) {
-                horizon = horizon.min(clock.expiry_horizon(REGIONS));
+                horizon = horizon.min(clock.expiry_horizon(&self.regions));
             }
             stable_at = stable_at.min(clock.progress.stable.millis());
-            status.receiving +=
-                usize::from(receiver.is_streaming(slot) && !stopped.contains_key(&slot));
-            status.copying += usize::from(recovery.loss(slot, &clock, REGIONS).is_some());
-            is_drained &= self.leaving_since.get().is_some_and(|at| clock.is_drained(REGIONS, at));
+            status.receiving += usize::from(
+                receivers.iter().any(|it| it.is_streaming(slot)) && !stopped.contains_key(&slot),
+            );
+            status.copying += usize::from(recovery.loss(slot, &clock, &self.regions).is_some());
+            is_drained &=
+                self.leaving_since.get().is_some_and(|at| clock.is_drained(&self.regions, at));
         }
         if is_drained {
             status.drained = owned.clone();
         }
         regions.active.expiry_horizon.store(horizon.0, Ordering::Relaxed);
-        regions.active.heard_at.store(heard_at.0, Ordering::Relaxed);
+        for (published, at) in regions.active.heard_at.iter().zip(heard_at) {
+            published.store(at.0, Ordering::Relaxed);
+        }
+        regions.active.unconfirmed.store(unconfirmed as u64, Ordering::Relaxed);
+        *regions.stats.peer_error.lock() = self.problems(unconfirmed);
         let has_advanced =
             regions.active.stable_at.swap(stable_at.0, Ordering::Relaxed) < stable_at.0;
         if has_advanced && status.receiving == status.slots {
@@ -274,9 +343,9 @@ impl Session {
         let copying = status.copying;
         match (std::mem::replace(&mut *regions.active.status.lock(), status).copying, copying) {
             (0, 1..) => tracing::info!(
-                "Copying {copying} slots from the other region, which has data that they lack"
+                "Copying {copying} slots from another region, which has data that they lack"
             ),
-            (1.., 0) => tracing::info!("No slots are left to copy from the other region"),
+            (1.., 0) => tracing::info!("No slots are left to copy from other regions"),
             _ => {}
         }
         true

@@ -7,16 +7,17 @@ use std::time::Duration;
 
 use anyhow::Context;
 use parking_lot::Mutex;
-use slotward_crdt::{Delta, Sender, Visit};
-use slotward_regions::active::Membership;
+use slotward_crdt::{Delta, RegionId, Sender, Visit};
+
 use slotward_types::Slot;
 use tokio::task::yield_now;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
-use super::protocol::LinkMessage;
+use super::messages;
+use super::protocol::{Envelope, LinkMessage};
 use super::session::Session;
 use super::slot_access::HeldSlot;
-use crate::node::Node;
+
 use crate::platform::working_memory::WorkingMemory;
 use crate::regions::connection::Connection;
 
@@ -28,23 +29,20 @@ const BATCH_BYTES: usize = 512 << 10;
 const LOCK_TIMEOUT: Duration = Duration::from_millis(50);
 const DELTAS_PER_YIELD: usize = 256;
 
-/// Serves a link on the applier thread, until it fails or the session ends.
-pub(in crate::regions) fn adopt_link(node: &Node, mut connection: Connection, peer: Membership) {
-    node.spawn_on_applier(move |_| async move {
-        let Err(error) = serve(&mut connection, &peer).await;
-        connection.close_with(&error).await;
-    });
-}
-
-async fn serve(connection: &mut Connection, peer: &Membership) -> anyhow::Result<Infallible> {
+/// Serves a link until it fails or the session ends.
+pub(super) async fn serve(
+    connection: &mut Connection,
+    envelope: &Envelope,
+) -> anyhow::Result<Infallible> {
     let session = Session::current().context("the node is not a master of an active region")?;
     let own = session.node.regions.active.membership();
-    own.filter(|own| own.is_peer(peer)).context("the node belongs to another group")?;
+    own.filter(|own| envelope.is_for(own)).context("the node belongs to another group")?;
     // Subscriptions follow this reply, so their reports are newer than this master (rule 13).
     connection.reply(&()).await?;
     let mut link = Link {
-        sender: Arc::new(Mutex::new(Sender::new(session.peer, session.metadata()))),
+        sender: Arc::new(Mutex::new(Sender::new(envelope.from.id, session.metadata()))),
         last_mark: session.node.verification.region_mark_count(),
+        peer: envelope.from.id,
         last_heartbeat: None,
         memory: WorkingMemory::default(),
         session,
@@ -69,6 +67,7 @@ async fn serve(connection: &mut Connection, peer: &Membership) -> anyhow::Result
 
 struct Link<'c> {
     session: Rc<Session>,
+    peer: RegionId,
     connection: &'c mut Connection,
     /// Shared only to reach another thread, while this task waits.
     sender: Arc<Mutex<Sender>>,
@@ -88,6 +87,14 @@ impl Link<'_> {
         let heartbeat = session.heartbeats.get();
         let with_heartbeat = self.last_heartbeat.replace(heartbeat) != Some(heartbeat);
         let mut deltas = 0;
+        // Taken first, so that this round has the writes before them.
+        let published = {
+            let sender = self.sender.lock();
+            node.regions.active.outboxes[self.peer.index()]
+                .for_links
+                .lock()
+                .take(|it| sender.serves(it.slot))
+        };
         let due = self.sender.lock().due_slots(metadata, with_heartbeat);
         for slot in due {
             if !node.owns(slot) {
@@ -107,6 +114,7 @@ impl Link<'_> {
             }
         }
         self.send_batch().await?;
+        messages::send(self.connection, published).await?;
         if let Some((number, text)) = mark {
             self.last_mark = number;
             self.connection.reply(&LinkMessage::Mark(text)).await?;

@@ -4,7 +4,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::Context;
-use slotward_crdt::{Batch, LinkId, Subscription};
+use slotward_crdt::{Batch, LinkId, RegionId, Subscription};
 use slotward_topology::SlotRanges;
 use slotward_types::NodeId;
 use slotward_verify::Mark;
@@ -12,9 +12,10 @@ use tokio::task::yield_now;
 use tokio::time::{MissedTickBehavior, interval, sleep};
 
 use super::membership::NOT_ACTIVE;
-use super::protocol::LinkMessage;
-use super::session::Session;
-use super::{HEARTBEAT_INTERVAL, connect};
+use super::protocol::{Envelope, LinkMessage, Purpose};
+use super::route::{self, Destination};
+use super::session::{Peer, Session};
+use super::{HEARTBEAT_INTERVAL, messages};
 use crate::execution::apply::Applier;
 use crate::platform::clock;
 use crate::platform::working_memory::WorkingMemory;
@@ -22,7 +23,6 @@ use crate::regions::connection::Connection;
 use crate::regions::protocol::{Request, SourceMaster};
 use crate::regions::{RETRY_DELAY, status};
 use crate::replication::verify;
-use crate::services::regions::active::REGIONS;
 
 /// The time after which a slot whose delta did not fit is requested again.
 const STOP_TIME: Duration = Duration::from_secs(3);
@@ -30,37 +30,64 @@ const DELTAS_PER_YIELD: usize = 256;
 
 impl Session {
     /// Runs until the connection fails, or the source has none of this master's slots.
-    pub(super) async fn run_link(self: Rc<Self>, link: LinkId, source: SourceMaster) {
-        let result = self.receive_all(link, &source).await;
-        self.receiver.borrow_mut().close(link);
+    pub(super) async fn run_link(
+        self: Rc<Self>,
+        peer: Rc<Peer>,
+        link: LinkId,
+        source: SourceMaster,
+    ) {
+        let result = self.receive_all(&peer, link, &source).await;
+        peer.receiver.borrow_mut().close(link);
         if let Err(error) = result
-            && self.slots_from(source.id).is_some()
+            && self.slots_from(&peer, source.id).is_some()
         {
             let problem = &self.node.regions.stats.link_error;
-            status::report(problem, format!("a link to the other region failed: {error:#}"));
+            status::report(problem, format!("a link to region {} failed: {error:#}", peer.name));
             sleep(RETRY_DELAY).await;
         }
     }
 
     /// The owned slots that this master of the other region serves, if there are any.
-    fn slots_from(&self, id: NodeId) -> Option<SlotRanges> {
-        let sources = self.sources.borrow();
+    fn slots_from(&self, peer: &Peer, id: NodeId) -> Option<SlotRanges> {
+        let sources = peer.sources.borrow();
         let source = sources.iter().find(|source| source.id == id)?;
         let slots = source.slots.intersection(&self.owned_slots());
         (self.is_current() && !slots.is_empty()).then_some(slots)
     }
 
-    async fn open_link(&self, source: &SourceMaster) -> anyhow::Result<Connection> {
+    async fn open_link(
+        &self,
+        to: RegionId,
+        route: &[RegionId],
+        source: &SourceMaster,
+    ) -> anyhow::Result<Connection> {
         let own = self.node.regions.active.membership().context(NOT_ACTIVE)?;
-        let mut connection =
-            connect(&self.node, &own, Some(source.id), source.announced.clone()).await?;
-        connection.call::<()>(&Request::ActiveLink((*own).clone())).await?;
+        let destination = Destination {
+            target: Some(source.id),
+            first: source.announced.clone(),
+            ..Destination::new(&self.node, &own, to)
+        };
+        let mut connection = destination.connect_via(route).await?;
+        let request = if own.has_v2() {
+            Request::Attach(Envelope { from: (*own).clone(), to }, Purpose::Link)
+        } else {
+            Request::AttachV1((&*own).into())
+        };
+        connection.call::<()>(&request).await?;
         Ok(connection)
     }
 
-    async fn receive_all(&self, link: LinkId, source: &SourceMaster) -> anyhow::Result<()> {
-        let mut connection = self.open_link(source).await?;
+    async fn receive_all(
+        &self,
+        peer: &Peer,
+        link: LinkId,
+        source: &SourceMaster,
+    ) -> anyhow::Result<()> {
+        let route = route::current(&self.node, peer.id);
+        let mut connection = self.open_link(peer.id, &route, source).await?;
         let mut chunks = Vec::new();
+        // The slots that have had a heartbeat since the last tick.
+        let mut advanced = SlotRanges::new();
         let mut memory = WorkingMemory::default();
         let mut ticks = interval(HEARTBEAT_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -83,8 +110,16 @@ impl Session {
                             .chunks
                             .push(chunk);
                     }
-                    self.on_batch(link, batch).await?;
+                    // A heartbeat is tiny, but visits every slot. A receiver that has fallen behind would
+                    // never catch up if it applied each one.
+                    let slots = batch.heartbeat_slots();
+                    let is_redundant = connection.has_backlog() && advanced.includes(&slots);
+                    advanced.extend(&slots);
+                    self.on_batch(peer, link, batch, !slots.is_empty() && !is_redundant).await?;
                     memory.set(0);
+                }
+                Some(LinkMessage::Published(batch)) => {
+                    messages::publish(&self.worker, &self.master, batch).await
                 }
                 Some(LinkMessage::Mark(text)) => {
                     if let Some(mark) = Mark::from_text(text.as_bytes()) {
@@ -93,10 +128,14 @@ impl Session {
                     }
                 }
                 None => {
-                    let Some(slots) = self.slots_from(source.id) else { return Ok(()) };
+                    advanced = SlotRanges::new();
+                    let Some(slots) = self.slots_from(peer, source.id) else { return Ok(()) };
+                    if !route.is_empty() && route != route::current(&self.node, peer.id) {
+                        return Ok(());
+                    }
                     // The source does not read while it sends, so waiting to send could deadlock.
                     if connection.is_drained()
-                        && let Some(subscription) = self.subscription(link, slots)
+                        && let Some(subscription) = self.subscription(peer, link, slots)
                     {
                         self.wait_replicated().await?;
                         connection.send(&subscription).await?;
@@ -106,7 +145,12 @@ impl Session {
         }
     }
 
-    fn subscription(&self, link: LinkId, mut slots: SlotRanges) -> Option<Subscription> {
+    fn subscription(
+        &self,
+        peer: &Peer,
+        link: LinkId,
+        mut slots: SlotRanges,
+    ) -> Option<Subscription> {
         // The target of a handoff may already know more than this master would report.
         if !self.may_change_clocks() {
             return None;
@@ -119,31 +163,43 @@ impl Session {
         slots.remove(
             &busy
                 .slots()
-                .filter(|slot| !self.receiver.borrow().accepts(link, u64::MAX, *slot))
+                .filter(|slot| !peer.receiver.borrow().accepts(link, u64::MAX, *slot))
                 .collect(),
         );
         let recovery = self.recovery.borrow();
-        self.receiver.borrow_mut().subscribe(link, &slots, self.metadata(), &recovery, REGIONS)
+        peer.receiver.borrow_mut().subscribe(
+            link,
+            &slots,
+            self.metadata(),
+            &recovery,
+            &self.regions,
+        )
     }
 
-    async fn on_batch(&self, link: LinkId, mut batch: Batch) -> anyhow::Result<()> {
+    async fn on_batch(
+        &self,
+        peer: &Peer,
+        link: LinkId,
+        mut batch: Batch,
+        with_heartbeats: bool,
+    ) -> anyhow::Result<()> {
         batch.check_clock(clock::unix_now())?;
         let mut deltas = std::mem::take(&mut batch.deltas).into_iter();
         while deltas.len() > 0 {
             let mut applier = Applier::new(&self.worker);
             for delta in deltas.by_ref().take(DELTAS_PER_YIELD) {
                 let slot = delta.slot;
-                let is_accepted = || self.receiver.borrow().accepts(link, batch.serial, slot);
-                self.merge(&mut applier, delta, &is_accepted).await?;
+                let is_accepted = || peer.receiver.borrow().accepts(link, batch.serial, slot);
+                self.merge(peer, &mut applier, delta, &is_accepted).await?;
             }
             self.node.replication.wake();
             yield_now().await;
         }
         {
             let _barrier = self.worker.participant.enter();
-            let may_advance = batch.has_heartbeats() && self.may_change_clocks();
+            let may_advance = with_heartbeats && self.may_change_clocks();
             let owned = if may_advance { self.idle_slots() } else { SlotRanges::new() };
-            let note = self.receiver.borrow_mut().finish(link, &batch, &owned, self.metadata());
+            let note = peer.receiver.borrow_mut().finish(link, &batch, &owned, self.metadata());
             note.into_iter().for_each(|note| self.node.log_note(note));
         }
         self.wait_for_disk().await

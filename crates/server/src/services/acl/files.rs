@@ -11,6 +11,7 @@ use slotward_config::{Lines, Settings, normalize_text, text_of};
 use slotward_encryption::key_store;
 
 use super::{Acl, defaults};
+use crate::services::clients::Clients;
 
 /// Applies `requirepass` to the default user.
 pub(super) fn with_password(registry: &Registry, mut user: User, settings: &Settings) -> User {
@@ -138,4 +139,29 @@ pub(crate) fn parse_cluster_users(registry: &Registry, settings: &Settings, text
         );
     }
     users
+}
+
+impl Acl {
+    /// Keeps the cluster's users if a module that is loaded later may give meaning to more of their rules.
+    pub(crate) fn keep_unknown_rules(&self, registry: &Registry, settings: &Settings, text: &[u8]) {
+        let has_unknown = settings.enable_module_command != "no"
+            && Users::parse_lenient(registry, User::unlimited(registry), text).1 > 0;
+        *self.unknown_rules.lock() = has_unknown.then(|| text.to_vec());
+    }
+
+    /// Call after loading a module. A user could otherwise run commands that the cluster denies it.
+    pub(crate) fn restore_unknown_rules(
+        &self,
+        registry: &Registry,
+        settings: &Settings,
+        clients: &Clients,
+    ) {
+        let _guard = self.change_lock.lock();
+        let Some(text) = self.unknown_rules.lock().clone() else { return };
+        let mut users = parse_cluster_users(registry, settings, &text);
+        self.merge_pending(registry, settings, &mut users);
+        let mut draft = self.draft();
+        draft.replace_all(users);
+        self.apply_changes(registry, clients, 0, draft.into_changes());
+    }
 }

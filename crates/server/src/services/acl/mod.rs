@@ -123,6 +123,8 @@ pub(crate) struct Acl {
     pending_password: Mutex<Option<requirepass::PendingPassword>>,
     /// Whether `requirepass` came from the environment. It then overrides the users' files.
     has_external_password: bool,
+    /// The cluster's users as text, if they have rules for commands that this node does not know.
+    unknown_rules: Mutex<Option<Vec<u8>>>,
 }
 
 impl Acl {
@@ -167,6 +169,7 @@ impl Acl {
             requester: AtomicU64::new(0),
             pending_password: Mutex::new(pending_password),
             has_external_password: external_password.is_some(),
+            unknown_rules: Mutex::default(),
         })
     }
 

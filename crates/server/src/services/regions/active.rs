@@ -5,28 +5,24 @@ use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwapOption;
 use parking_lot::Mutex;
-use slotward_crdt::{Identity, Metadata, RegionId, RegionSet, Timestamp};
-use slotward_regions::active::{ActiveMaster, Membership};
+use slotward_crdt::{Metadata, REGIONS_MAX, RegionId, Timestamp};
+use slotward_regions::active::{ActiveMaster, Membership, Roster};
 use slotward_topology::Features;
 use slotward_types::UnixMillis;
 
+use super::outbox::Outbox;
+
 /// The RDB auxiliary field with a note. It occurs once per note.
 pub(crate) const NOTE_AUX: &str = "slotward-crdt";
-/// The regions of a group.
-pub(crate) const REGIONS: &RegionSet = &[RegionId::FOUNDER, RegionId::SECOND];
+
 /// The value of [`ActiveState::time_limit`] while the other region's time is not known.
 pub(crate) const NO_TIME_LIMIT: i64 = 0;
-
-pub(crate) fn identity(membership: &Membership) -> Identity {
-    let region = if membership.is_founder { RegionId::FOUNDER } else { RegionId::SECOND };
-    Identity { group: membership.group, region }
-}
 
 #[derive(Default)]
 pub(crate) struct ActiveState {
     /// The membership in effect on this node.
     pub(crate) membership: ArcSwapOption<Membership>,
-    /// Whether all sentinels have the feature `active-active`.
+    /// Whether all sentinels have the feature `active-active-v2`.
     pub(crate) is_supported: AtomicBool,
     /// Allocated on first use.
     metadata: OnceLock<Metadata>,
@@ -34,22 +30,36 @@ pub(crate) struct ActiveState {
     pub(crate) time_limit: AtomicI64,
     /// The earliest expiry horizon of the slots that are neither stopped nor unconfirmed.
     pub(crate) expiry_horizon: AtomicI64,
-    /// The earliest heartbeat and stable timestamp of all of the master's slots. All three are in
-    /// Unix milliseconds.
-    pub(crate) heard_at: AtomicI64,
+    /// The earliest heartbeat of each region, and the earliest stable timestamp, in any of the master's
+    /// slots. All of these are in Unix milliseconds.
+    pub(crate) heard_at: [AtomicI64; REGIONS_MAX],
     pub(crate) stable_at: AtomicI64,
     pub(crate) conflicts: AtomicU64,
+    /// The number of slots that wait for reports or a copy.
+    pub(crate) unconfirmed: AtomicU64,
     /// The counts of slots at the master's last heartbeat.
     pub(crate) status: Mutex<ActiveMaster>,
+    /// The roster that the master's links work with.
+    pub(crate) roster: Mutex<Roster>,
+    /// By region: the regions through which it was last reached.
+    pub(crate) routes: Mutex<[Vec<RegionId>; REGIONS_MAX]>,
+    pub(crate) outboxes: [Outbox; REGIONS_MAX],
+    pub(crate) messages_dropped: AtomicU64,
 }
 
 impl ActiveState {
     pub(crate) fn set_features(&self, of_sentinels: Features) {
-        self.is_supported.store(of_sentinels.includes(Features::ACTIVE_ACTIVE), Ordering::Relaxed);
+        self.is_supported
+            .store(of_sentinels.includes(Features::ACTIVE_ACTIVE_V2), Ordering::Relaxed);
     }
 
     pub(crate) fn membership(&self) -> Option<Arc<Membership>> {
         self.membership.load_full()
+    }
+
+    /// See [`Membership::counted`].
+    pub(crate) fn counted(&self) -> Vec<RegionId> {
+        self.membership.load().as_deref().map(Membership::counted).unwrap_or_default()
     }
 
     pub(crate) fn metadata(&self) -> &Metadata {

@@ -5,6 +5,7 @@
 pub(crate) mod active;
 pub(crate) mod backlog;
 pub(crate) mod log;
+pub(crate) mod outbox;
 pub(crate) mod segments;
 
 use std::collections::BTreeMap;

@@ -6,6 +6,7 @@ const LAG_MS_MAX: i64 = 10_000;
 /// The outage that a full region log should at least cover.
 const LOG_SECONDS_MIN: u64 = 600;
 const STABLE_AGE_MS_MAX: u64 = 15_000;
+const ACTIVE_ADVICE: &str = "slotward cluster regions shows each region. Remove a lost one with slotward cluster leave --region NAME --force (docs/operate/active-active.md).";
 const ADVICE: &str = "slotward cluster regions shows both sides (docs/operate/regions.md).";
 
 /// A finding with the first error that the matching nodes report.
@@ -22,7 +23,8 @@ fn with_cause(
     let what = errors
         .find(|error| !error.is_empty())
         .map_or(what.to_owned(), |error| format!("{what}: {error}"));
-    Vec::from_iter(hit_if_any(level, what, nodes_matching(facts, matches), ADVICE))
+    let advice = if is_active(facts) { ACTIVE_ADVICE } else { ADVICE };
+    Vec::from_iter(hit_if_any(level, what, nodes_matching(facts, matches), advice))
 }
 
 fn is_active(facts: &Facts) -> bool {
@@ -48,6 +50,12 @@ pub(super) fn stopped(facts: &Facts) -> Vec<RuleHit> {
         Level::Serious,
         "writes are refused until a switch between regions is decided",
         is_undecided,
+    ));
+    hits.extend(with_cause(
+        facts,
+        Level::Serious,
+        "slots exchange no writes with any region",
+        |node| node.number("region_slots_unconfirmed") > 0 && !node.text("region_error").is_empty(),
     ));
     hits
 }
@@ -78,7 +86,7 @@ pub(super) fn link(facts: &Facts) -> Vec<RuleHit> {
     hits
 }
 
-/// Metadata is kept until both active regions have acknowledged a write.
+/// Metadata is kept until all active regions have acknowledged a write.
 pub(super) fn metadata(facts: &Facts) -> Vec<RuleHit> {
     let is_held = |node: &Diagnostics| node.number("region_stable_age_ms") > STABLE_AGE_MS_MAX;
     let mut hits = with_cause(

@@ -1,0 +1,130 @@
+//! Fields of hashes, and the ends of lists.
+
+use std::ffi::c_int;
+
+use slotward_keyspace::Kind;
+
+use super::Context;
+use super::call_reply::{self, CallReply};
+use super::ffi::{ERR, OK, VaList, set_errno, status};
+use super::keys::KeyHandle;
+use super::strings::StringRef;
+
+functions! {
+    HashGet => slotward_shim_hash_get,
+    HashSet => slotward_shim_hash_set,
+    ListPush => push,
+    ListPop => pop,
+    ListGet => element,
+}
+
+// Only their addresses are used.
+unsafe extern "C" {
+    fn slotward_shim_hash_get(key: KeyHandle, flags: c_int, ...);
+    fn slotward_shim_hash_set(key: KeyHandle, flags: c_int, ...);
+}
+
+const NX: c_int = 1;
+const XX: c_int = 1 << 1;
+const C_FIELDS: c_int = 1 << 2;
+const EXISTS: c_int = 1 << 3;
+const COUNT_ALL: c_int = 1 << 4;
+/// The address that stands for a field's deletion.
+const DELETE: usize = 1;
+const LIST_HEAD: c_int = 0;
+
+fn next_field(flags: c_int, args: VaList) -> Option<Vec<u8>> {
+    if flags & C_FIELDS != 0 {
+        let field = args.text();
+        return (!field.is_null()).then(|| field.bytes().to_vec());
+    }
+    let field = args.string();
+    (!field.0.is_null()).then(|| field.bytes().to_vec())
+}
+
+fn to_string(reply: Option<CallReply>) -> StringRef {
+    let reply = reply.filter(|reply| reply.kind == call_reply::Kind::String);
+    reply.map(|reply| StringRef::new(Context::CURRENT, reply.contents())).unwrap_or_default()
+}
+
+fn has_field(key: KeyHandle, field: &[u8]) -> bool {
+    key.run("HEXISTS", &[field]).is_some_and(|reply| reply.contents() == b"1")
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn slotward_hash_get(key: KeyHandle, flags: c_int, args: VaList) -> c_int {
+    if flags >= COUNT_ALL << 1 {
+        super::unsupported::refuse("HashGet with a flag for field TTLs");
+    }
+    if !matches!(key.kind(), None | Some(Kind::Hash)) {
+        return ERR;
+    }
+    while let Some(field) = next_field(flags, args) {
+        if flags & EXISTS != 0 {
+            args.out().set(c_int::from(has_field(key, &field)));
+        } else {
+            args.out().set(to_string(key.run("HGET", &[&field])));
+        }
+    }
+    OK
+}
+
+/// Returns the number of existing fields that were changed, or with `COUNT_ALL` of all fields.
+#[unsafe(no_mangle)]
+extern "C" fn slotward_hash_set(key: KeyHandle, flags: c_int, args: VaList) -> c_int {
+    let checks = [
+        (flags & !(NX | XX | C_FIELDS | COUNT_ALL) == 0, libc::EINVAL),
+        (matches!(key.kind(), None | Some(Kind::Hash)), libc::ENOTSUP),
+        (key.is_writable(), libc::EBADF),
+    ];
+    if let Some((_, errno)) = checks.into_iter().find(|(holds, _)| !holds) {
+        set_errno(errno);
+        return 0;
+    }
+    let mut count = 0;
+    while let Some(field) = next_field(flags, args) {
+        let value = args.string();
+        let exists = has_field(key, &field);
+        if (exists && flags & NX != 0) || (!exists && flags & XX != 0) {
+            continue;
+        }
+        let is_counted = if value.0.addr() == DELETE {
+            key.write("HDEL", &[&field]).is_some() && exists
+        } else {
+            key.write("HSET", &[&field, value.bytes()]).is_some()
+                && (exists || flags & COUNT_ALL != 0)
+        };
+        count += c_int::from(is_counted);
+    }
+    if count == 0 {
+        set_errno(libc::ENOENT);
+    }
+    count
+}
+
+fn write_list(key: KeyHandle, command: &str, args: &[&[u8]]) -> Option<CallReply> {
+    let reply = key.write(command, args).filter(|reply| reply.kind != call_reply::Kind::Null);
+    if reply.is_none() {
+        set_errno(if key.kind() == Some(Kind::List) { libc::EBADF } else { libc::ENOTSUP });
+    }
+    reply
+}
+
+extern "C" fn push(key: KeyHandle, end: c_int, element: StringRef) -> c_int {
+    status(
+        write_list(key, if end == LIST_HEAD { "LPUSH" } else { "RPUSH" }, &[element.bytes()])
+            .is_some(),
+    )
+}
+
+extern "C" fn pop(key: KeyHandle, end: c_int) -> StringRef {
+    to_string(write_list(key, if end == LIST_HEAD { "LPOP" } else { "RPOP" }, &[]))
+}
+
+extern "C" fn element(key: KeyHandle, index: i64) -> StringRef {
+    let element = to_string(key.run("LINDEX", &[index.to_string().as_bytes()]));
+    if element.0.is_null() {
+        set_errno(if key.kind() == Some(Kind::List) { libc::EDOM } else { libc::ENOTSUP });
+    }
+    element
+}

@@ -1,0 +1,127 @@
+//! Registers data types, and accesses their values.
+
+use std::ffi::{c_int, c_void};
+use std::ptr;
+use std::sync::atomic::Ordering;
+
+use slotward_commands::Flags;
+use slotward_keyspace::ValueRef;
+use slotward_types::ModuleTypes;
+
+use super::ffi::{ERR, OK, Out, Text};
+use super::keys::KeyHandle;
+use super::{Context, is_identifier, register};
+use crate::fiber::{abandon, request, with_state};
+use crate::host::ValueAccess;
+use crate::library::find_type;
+use crate::value::{DataType, Object, TypeMethods};
+
+functions! {
+    CreateDataType => create,
+    ModuleTypeGetType => type_of,
+    ModuleTypeGetValue => get_value,
+    ModuleTypeSetValue => set_value,
+    ModuleTypeReplaceValue => replace_value,
+}
+
+const NAME_LEN: usize = 9;
+const VERSION_MAX: c_int = 1023;
+
+extern "C" fn create(
+    _: Context,
+    name: Text,
+    version: c_int,
+    methods: *const TypeMethods,
+) -> Option<&'static DataType> {
+    // SAFETY: the module passes the structure of its header.
+    let methods = unsafe { TypeMethods::read(methods) }?;
+    let name = name.leak();
+    if let Some(callback) = methods.unsupported_callback() {
+        abandon(format_args!(
+            "gives the type {name} the callback {callback}, which is not supported"
+        ));
+    }
+    // Its commands would fail on those values, and a replica would miss writes.
+    if ModuleTypes::was_opaque(name) && find_type(name).is_none() {
+        abandon(format_args!(
+            "needs a restart, because values of its type {name} were stored without it"
+        ));
+    }
+    register(|module, registered| {
+        if name.len() != NAME_LEN || !is_identifier(name) || !(0..=VERSION_MAX).contains(&version) {
+            return Err(format!("the name or version of the type {name:?} is invalid"));
+        }
+        let is_taken = slotward_rdb::is_built_in_type(name) || find_type(name).is_some();
+        if is_taken || registered.types.iter().any(|known| known.name == name) {
+            return Err(format!("the type {name} already exists"));
+        }
+        let data_type: &DataType =
+            Box::leak(Box::new(DataType { module, name, version: version as u64, methods }));
+        registered.types.push(data_type);
+        Ok(data_type)
+    })
+}
+
+extern "C" fn type_of(key: KeyHandle) -> Option<&'static DataType> {
+    key.inspect(|value, _| match value {
+        ValueRef::Module(value) => Some(Object::of(value)?.data_type),
+        _ => None,
+    })?
+}
+
+/// Shows the key's value to `visit`, and keeps it alive until the command ends.
+fn with_object<R>(key: KeyHandle, visit: impl FnOnce(&Object) -> R) -> Option<R> {
+    type_of(key)?;
+    let name = key.name()?;
+    let flags = with_state(|state| state.command)?.row.flags;
+    let access = match key.is_writable() {
+        // Many modules open every key for writing, even in a read-only command.
+        _ if flags.contains(Flags::READ) => ValueAccess::Read,
+        true => ValueAccess::Write,
+        false if flags.contains(Flags::WRITE) => ValueAccess::MaybeWrite,
+        false => ValueAccess::Read,
+    };
+    let Ok(value) = request(|host| host.value(name.bytes(), access)) else {
+        // The module has seen the type, and would use the result without a check.
+        abandon(format_args!("was denied a key"));
+        return None;
+    };
+    let value = value?;
+    let object = Object::of(&value)?;
+    if access != ValueAccess::Read {
+        object.detach_snapshots();
+    }
+    let result = visit(object);
+    with_state(|state| state.values.push(value));
+    Some(result)
+}
+
+extern "C" fn get_value(key: KeyHandle) -> *mut c_void {
+    with_object(key, Object::pointer).unwrap_or_default()
+}
+
+extern "C" fn set_value(
+    key: KeyHandle,
+    data_type: &'static DataType,
+    pointer: *mut c_void,
+) -> c_int {
+    let Some(name) = key.name().filter(|_| key.is_writable()) else { return ERR };
+    key.write_back();
+    let value = data_type.adopt(pointer);
+    // If this is refused, the command fails, and the value is freed when it ends.
+    let _stored = request(|host| host.set_value(name.bytes(), value.clone()));
+    with_state(|state| state.values.push(value));
+    OK
+}
+
+extern "C" fn replace_value(
+    key: KeyHandle,
+    data_type: &DataType,
+    new: *mut c_void,
+    old: Out<*mut c_void>,
+) -> c_int {
+    if !key.is_writable() || !type_of(key).is_some_and(|current| ptr::eq(current, data_type)) {
+        return ERR;
+    }
+    old.set_some(with_object(key, |object| object.pointer.swap(new, Ordering::Relaxed)))
+}

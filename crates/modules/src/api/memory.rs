@@ -1,0 +1,179 @@
+//! Allocation, and the objects that are freed when a callback returns.
+
+use std::cell::Cell;
+use std::collections::BTreeMap;
+use std::ffi::c_void;
+use std::ptr;
+
+use slotward_allocator::c_heap;
+
+use super::Context;
+use super::ffi::Text;
+use crate::fiber::{abandon, with_state};
+
+functions! {
+    Alloc => allocate,
+    TryAlloc => try_allocate,
+    Calloc => allocate_zeroed,
+    TryCalloc => try_allocate_zeroed,
+    Realloc => resize,
+    TryRealloc => try_resize,
+    Free => free,
+    Strdup => duplicate_text,
+    MallocSize => block_size,
+    MallocUsableSize => block_size,
+    PoolAlloc => allocate_temporary,
+    AutoMemory => enable_auto_memory,
+}
+
+thread_local! {
+    static ALLOCATED_BYTES: Cell<isize> = const { Cell::new(0) };
+}
+
+/// Records that a module's allocation has changed its size.
+pub(super) fn count(old_bytes: usize, new_bytes: usize) {
+    ALLOCATED_BYTES
+        .set(ALLOCATED_BYTES.get().wrapping_add(new_bytes as isize - old_bytes as isize));
+}
+
+/// Returns how much `work` adds to the memory of modules, without nested measurements.
+pub(crate) fn measure<R>(work: impl FnOnce() -> R) -> (R, isize) {
+    let outer = ALLOCATED_BYTES.take();
+    let result = work();
+    (result, ALLOCATED_BYTES.replace(outer))
+}
+
+type Release = fn(*mut c_void);
+
+/// The references that a callback's end releases.
+#[derive(Default)]
+pub(crate) struct Temporaries {
+    /// The module has called `AutoMemory`.
+    is_automatic: bool,
+    references: BTreeMap<*mut c_void, (usize, Release)>,
+}
+
+impl Drop for Temporaries {
+    fn drop(&mut self) {
+        for (object, (count, release)) in &self.references {
+            (0..*count).for_each(|_| release(*object));
+        }
+    }
+}
+
+/// Releases a reference at the callback's end, if the context has automatic memory.
+pub(super) fn track(context: Context, object: *mut c_void, release: Release) {
+    with_state(|state| {
+        if context == Context::CURRENT && state.temporaries.is_automatic {
+            state.temporaries.references.entry(object).or_insert((0, release)).0 += 1;
+        }
+    });
+}
+
+/// Undoes [`track`]. Returns whether the object was tracked.
+pub(super) fn untrack(object: *mut c_void) -> bool {
+    with_state(|state| {
+        let references = &mut state.temporaries.references;
+        let Some((count, release)) = references.remove(&object) else { return false };
+        if count > 1 {
+            references.insert(object, (count - 1, release));
+        }
+        true
+    })
+}
+
+/// Hands an object to the module, which gives it back to [`free_boxed`].
+pub(super) fn boxed<T>(context: Context, object: T) -> *mut T {
+    let object = Box::into_raw(Box::new(object));
+    // SAFETY: the pointer is from a box, and is untracked if the module frees it.
+    track(context, object.cast(), |object| drop(unsafe { Box::from_raw(object.cast::<T>()) }));
+    object
+}
+
+pub(super) fn free_boxed<T>(object: *mut T) {
+    if !object.is_null() {
+        untrack(object.cast());
+        // SAFETY: the module got the pointer from `boxed`, and frees it once.
+        drop(unsafe { Box::from_raw(object) });
+    }
+}
+
+extern "C" fn enable_auto_memory(_: Context) {
+    with_state(|state| state.temporaries.is_automatic = true);
+}
+
+/// Modules do not check these results. The size may come from a client or a damaged payload, so
+/// the callback fails instead of the process where possible.
+fn require(block: *mut c_void, bytes: usize) -> *mut c_void {
+    if block.is_null() {
+        abandon(format_args!("cannot allocate {bytes} bytes"));
+        tracing::error!("a module's thread cannot allocate {bytes} bytes");
+        std::process::abort();
+    }
+    block
+}
+
+extern "C" fn block_size(block: *mut c_void) -> usize {
+    // SAFETY: the module passes null or one of its blocks.
+    unsafe { c_heap::size_of(block) }
+}
+
+extern "C" fn try_resize(block: *mut c_void, bytes: usize) -> *mut c_void {
+    let old_bytes = block_size(block);
+    // SAFETY: the module passes null or one of its blocks.
+    let resized = unsafe { c_heap::resize(block, bytes) };
+    if !resized.is_null() {
+        count(old_bytes, block_size(resized));
+    }
+    resized
+}
+
+extern "C" fn resize(block: *mut c_void, bytes: usize) -> *mut c_void {
+    if bytes == 0 && !block.is_null() {
+        free(block);
+        return ptr::null_mut();
+    }
+    require(try_resize(block, bytes), bytes)
+}
+
+extern "C" fn try_allocate(bytes: usize) -> *mut c_void {
+    try_resize(ptr::null_mut(), bytes)
+}
+
+extern "C" fn allocate(bytes: usize) -> *mut c_void {
+    require(try_allocate(bytes), bytes)
+}
+
+extern "C" fn try_allocate_zeroed(items: usize, item_bytes: usize) -> *mut c_void {
+    let block = c_heap::allocate_zeroed(items.saturating_mul(item_bytes));
+    count(0, block_size(block));
+    block
+}
+
+extern "C" fn allocate_zeroed(items: usize, item_bytes: usize) -> *mut c_void {
+    require(try_allocate_zeroed(items, item_bytes), items.saturating_mul(item_bytes))
+}
+
+extern "C" fn free(block: *mut c_void) {
+    count(block_size(block), 0);
+    // SAFETY: the module passes null or one of its blocks, and frees it once.
+    unsafe { c_heap::free(block) };
+}
+
+/// Copies bytes into a block that the module frees.
+pub(super) fn duplicate(bytes: &[u8]) -> *mut c_void {
+    let block = allocate(bytes.len());
+    // SAFETY: the new block has this size.
+    unsafe { ptr::copy_nonoverlapping(bytes.as_ptr(), block.cast(), bytes.len()) };
+    block
+}
+
+extern "C" fn duplicate_text(text: Text) -> *mut c_void {
+    duplicate(text.as_c_str().to_bytes_with_nul())
+}
+
+extern "C" fn allocate_temporary(_: Context, bytes: usize) -> *mut c_void {
+    let block = allocate(bytes);
+    with_state(|state| state.temporaries.references.insert(block, (1, |block| free(block))));
+    block
+}

@@ -1,0 +1,31 @@
+//! Loads Redis and Valkey modules, and implements a subset of their C ABI.
+//!
+//! A module's commands become rows of the command table. They reach data through a [`Host`], which
+//! the server implements: locking, permissions and replication are decided there. Shared libraries
+//! belong to the process, so the list of loaded modules is global.
+//!
+//! A module is trusted. The unsafe code here assumes that it keeps the ABI's rules for pointers.
+//!
+//! **Invariants:** a module's code runs on one thread at a time. A thread never waits for a slot or
+//! for a module while it holds a module's lock.
+
+#![allow(unsafe_code)]
+
+mod api;
+mod command;
+mod crash;
+mod fiber;
+mod host;
+mod library;
+mod lock;
+mod module;
+mod setting;
+mod value;
+
+pub use api::supported_functions;
+pub use command::{Invocation, ModuleCommand, Outcome};
+pub use crash::report_crashes;
+pub use host::{CallOptions, Host, Refusal, Situation, ValueAccess};
+pub use library::{LoadError, LoadRequest, find_type, load, loaded, unload};
+pub use module::Module;
+pub use setting::{Setting, find_setting};
