@@ -141,6 +141,8 @@ def test_a_cluster_moves_its_password_into_the_environment(tmp_path):
         cluster.start().nodes[0].call("ACL", "SETUSER", "app")
         node = cluster.nodes[3]
         eventually(lambda: "app" in node.call("ACL", "USERS"), "cluster-wide users")
+        # Without the record, the next start could not tell that the password is new.
+        assert (node.folder / f"slotward-secrets-{node.port}").exists()
         node.command = node.command[:node.command.index("--requirepass")]
         node.environment = {"SLOTWARD_REQUIREPASS": "second-secret"}
         restart(node)

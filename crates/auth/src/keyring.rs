@@ -180,13 +180,15 @@ impl Keyring {
     fn store(&self) {
         let path = self.path.lock();
         let state = self.snapshot();
-        state.derive();
-        let State { group, stored_serial, .. } = state;
-        let Some(path) = path.as_ref().filter(|_| stored_serial != group.serial) else { return };
-        match key_store().replace(path, &group.encode()) {
-            Ok(()) => self.state.lock().stored_serial = group.serial,
-            Err(error) => tracing::debug!("cannot write {}: {error}", path.display()),
+        let group = &state.group;
+        if let Some(path) = path.as_ref().filter(|_| state.stored_serial != group.serial) {
+            match key_store().replace(path, &group.encode()) {
+                Ok(()) => self.state.lock().stored_serial = group.serial,
+                Err(error) => tracing::debug!("cannot write {}: {error}", path.display()),
+            }
         }
+        // This comes last because it is slow, and a crash before the write could lock the process out.
+        state.derive();
     }
 
     fn snapshot(&self) -> State {

@@ -146,7 +146,7 @@ pub(crate) async fn apply_cluster_users(node: &Arc<Node>, shared: SharedState) {
     node.spawn_on_applier(move |worker| async move {
         let node = &worker.node;
         let settings = node.live.load().settings.clone();
-        node.persistence.disk.write_cache(cache_path(&settings), shared.payload.clone()).await;
+        node.cache_shared_state(cache_path(&settings), shared.payload.clone()).await;
         {
             let _guard = node.acl.change_lock.lock();
             let registry = node.commands.registry();

@@ -1,6 +1,7 @@
 //! Member authentication: the node's credentials, and verification of the peers it connects to.
 
 use std::io;
+use std::path::PathBuf;
 use std::sync::atomic::Ordering;
 
 use slotward_auth::{Challenge, Credentials, Mode};
@@ -16,14 +17,25 @@ impl Node {
     /// Records the secrets in effect. Call when the cluster's users or settings have changed.
     pub(crate) async fn record_secrets(&self) {
         let settings = self.live.load().settings.clone();
-        let text = self.config.secret_record.add(&settings, &self.acl.default_passwords());
+        self.config.secret_record.add(&settings, &self.acl.default_passwords());
         // Only a node with sentinels has copies to compare with the environment.
-        if let Some(text) = text.filter(|_| self.role.load().is_managed()) {
+        if self.role.load().is_managed()
+            && let Some(text) = self.config.secret_record.take_unsaved()
+        {
             self.persistence
                 .disk
                 .write_cache(secret_record::path(&settings), text.into_bytes())
                 .await;
         }
+    }
+
+    /// Saves a copy of the cluster's users or settings for the next start.
+    ///
+    /// The record of secrets goes first. A node that restarts with a copy but no record cannot tell
+    /// that a secret in its environment is new, and would ignore it.
+    pub(crate) async fn cache_shared_state(&self, path: PathBuf, payload: Vec<u8>) {
+        self.record_secrets().await;
+        self.persistence.disk.write_cache(path, payload).await;
     }
 
     /// Loads the member authentication keys persisted by an earlier run.
@@ -38,6 +50,8 @@ impl Node {
     /// Applies the member authentication keys from the sentinels' Raft log.
     pub(crate) fn apply_auth_keys(&self, keys: &SharedState) {
         self.network.security.keyring.adopt(&keys.payload);
+        // Without them on disk, a node that restarts with a new password cannot prove membership.
+        self.network.security.keyring.maintain();
         self.network.security.keys_version.store(keys.version, Ordering::Release);
     }
 

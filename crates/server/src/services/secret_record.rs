@@ -6,6 +6,7 @@
 //! ```
 
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 use slotward_acl::PasswordHash;
@@ -23,6 +24,8 @@ pub(crate) struct SecretRecord {
     pub(crate) external: Vec<&'static str>,
     /// The lines, once this run has replaced those of the last.
     text: Mutex<Option<String>>,
+    /// Whether `text` has changed since it was last handed out for saving.
+    is_unsaved: AtomicBool,
 }
 
 /// The path of the file.
@@ -56,24 +59,33 @@ impl SecretRecord {
     pub(crate) fn new(config: &Config) -> SecretRecord {
         let names = SETTINGS.iter().map(|row| row.name);
         let external = names.filter(|name| config.external_secret(name).is_some()).collect();
-        SecretRecord { external, text: Mutex::default() }
+        SecretRecord { external, text: Mutex::default(), is_unsaved: AtomicBool::new(false) }
     }
 
     /// Discards the record of the last run, and begins this one's with these lines.
     pub(crate) fn begin(&self, lines: &[String]) {
-        *self.text.lock() = Some(lines.concat());
+        let mut text = self.text.lock();
+        *text = Some(lines.concat());
+        self.is_unsaved.store(true, Ordering::Relaxed);
     }
 
-    /// Adds the secrets in effect. Returns the file's content, unless there is nothing to record.
-    pub(crate) fn add(&self, settings: &Settings, passwords: &[PasswordHash]) -> Option<String> {
+    /// Adds the secrets in effect.
+    pub(crate) fn add(&self, settings: &Settings, passwords: &[PasswordHash]) {
         let mut guard = self.text.lock();
-        let text = guard.as_mut()?;
+        let Some(text) = guard.as_mut() else { return };
         let passwords = passwords.iter().map(|hash| line("requirepass", hash));
         for line in lines(settings).into_iter().chain(passwords) {
             if !text.contains(&line) {
                 text.push_str(&line);
+                self.is_unsaved.store(true, Ordering::Relaxed);
             }
         }
-        Some(text.clone()).filter(|text| !text.is_empty())
+    }
+
+    /// The file's content, if it has changed since the last call and there is anything to record.
+    pub(crate) fn take_unsaved(&self) -> Option<String> {
+        let text = self.text.lock();
+        let is_unsaved = self.is_unsaved.swap(false, Ordering::Relaxed);
+        text.clone().filter(|text| is_unsaved && !text.is_empty())
     }
 }

@@ -82,7 +82,7 @@ pub(crate) async fn apply_from_cluster(node: &Arc<Node>, shared_state: SharedSta
     let (sender, receiver) = oneshot::channel();
     node.spawn_on_applier(move |worker| async move {
         let path = path(&worker.node.live.load().settings);
-        worker.node.persistence.disk.write_cache(path, shared_state.payload.clone()).await;
+        worker.node.cache_shared_state(path, shared_state.payload.clone()).await;
         apply_shared(
             &worker,
             &SharedSettings::parse(&String::from_utf8_lossy(&shared_state.payload)),
