@@ -57,7 +57,7 @@ async fn receive_pieces(
     let stream = &detached.stream;
     let mut buffer = detached.unread.clone();
     loop {
-        while let Some((piece, commands, end)) = next_piece(&mut buffer)? {
+        while let Some((piece, commands, end)) = next_joined_piece(&mut buffer)? {
             buffer.drain(..end);
             let (done, done_rx) = oneshot::channel();
             node.cluster.moves.send(Event::Piece { key, attempt, piece, commands, done });
@@ -85,6 +85,24 @@ async fn receive_pieces(
             }
         }
     }
+}
+
+/// Like [`next_piece`], but joins the consecutive log ranges that have arrived.
+///
+/// The source sends a range whenever its log grows, and each piece costs a turn of the worker. A busy
+/// target would otherwise fall behind for good. Joining is safe because every range begins with `SELECT`.
+fn next_joined_piece(buffer: &mut [u8]) -> anyhow::Result<Option<(Piece, Vec<u8>, usize)>> {
+    let Some((mut piece, mut commands, mut end)) = next_piece(buffer)? else { return Ok(None) };
+    while let Piece::Entries(from, to) = piece
+        && let Some((Piece::Entries(next_from, next_to), more, len)) =
+            next_piece(&mut buffer[end..])?
+        && next_from == to
+    {
+        piece = Piece::Entries(from, next_to);
+        commands.extend(more);
+        end += len;
+    }
+    Ok(Some((piece, commands, end)))
 }
 
 /// Parses the first piece in the buffer, if complete. Returns it with its commands and end
@@ -118,6 +136,28 @@ fn next_piece(buffer: &mut [u8]) -> anyhow::Result<Option<(Piece, Vec<u8>, usize
 mod tests {
     use super::*;
     use slotward_resp::encode_command;
+
+    #[test]
+    fn consecutive_log_ranges_are_joined_up_to_a_gap_or_another_piece() {
+        let mut bytes = Vec::new();
+        for line in
+            ["ENTRIES 5 9 a", "ENTRIES 9 12 ", "ENTRIES 12 20 b", "ENTRIES 21 22 c", "FINAL 22"]
+        {
+            encode_command(&mut bytes, Vec::from_iter(line.split(' ').map(str::as_bytes)));
+        }
+        let mut pieces = Vec::new();
+        while let Some((piece, commands, end)) = next_joined_piece(&mut bytes).expect("valid") {
+            bytes.drain(..end);
+            pieces.push((piece, String::from_utf8(commands).expect("text")));
+        }
+        let at = ReplOffset;
+        let want = [
+            (Piece::Entries(at(5), at(20)), "ab".to_owned()),
+            (Piece::Entries(at(21), at(22)), "c".to_owned()),
+            (Piece::Final(at(22)), String::new()),
+        ];
+        assert_eq!(pieces, want);
+    }
 
     #[test]
     fn only_complete_pieces_are_parsed() {
