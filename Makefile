@@ -12,7 +12,7 @@ export JEMALLOC_SYS_WITH_LG_PAGE := 16
 endif
 
 .PHONY: help up down status failover check test tests-only fix fmt docs tidy clean build test-tools bench bench-guards \
-	growth ship package test-rules monitoring test-packages test-upgrade test-clients test-modules test-s3 conformance torture \
+	growth ship package test-rules monitoring test-packages test-upgrade test-clients test-modules test-tier test-s3 conformance torture \
 	fuzz asan asan-build soak drill drill-history far test-regions test-compose test-kubernetes test-image
 
 help:
@@ -32,7 +32,7 @@ help:
 	@echo
 	@echo "Long suites (tests/README.md): torture conformance soak fuzz asan drill far"
 	@echo "  drill-history monitoring test-upgrade test-clients test-s3 test-packages"
-	@echo "  test-modules test-regions test-compose test-kubernetes test-image"
+	@echo "  test-modules test-tier test-regions test-compose test-kubernetes test-image"
 
 # A local cluster
 
@@ -134,6 +134,12 @@ far: build test-tools
 
 test-modules: build test-tools
 	$(PYTEST) tests/long/public_modules.py
+
+OFFLOAD_ALL := env SLOTWARD_TIER_DIR=tier SLOTWARD_TIER_OFFLOAD_ALL=yes SLOTWARD_TIER_VALUE_MIN=0
+test-tier: build test-tools
+	$(OFFLOAD_ALL) $(PYTEST) tests/commands/test_contexts.py tests/commands/test_routes.py tests/long/test_torture.py
+	$(OFFLOAD_ALL) $(PYTHON) -m conformance.runner --commands 100000
+	TIER_MEMORY_MIB=128 TIER_DATA_MIB=1024 $(PYTEST) -s tests/tier/test_tier_routes.py
 
 test-regions: build test-tools
 	@scripts/install.sh far

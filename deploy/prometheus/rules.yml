@@ -82,15 +82,26 @@ groups:
           description: "docs/operate/monitoring.md#slotwardreplicalags"
 
       - alert: SlotwardMemoryNearLimit
-        # A cache that evicts is always near its limit.
+        # A cache that evicts is always near its limit, and so is a node that offloads.
         expr: >-
           redis_memory_used_bytes / (redis_memory_max_bytes > 0) > 0.9
           and on (cluster, job, instance) redis_instance_info{maxmemory_policy="noeviction"}
+          unless on (cluster, job, instance) slotward_tier_can_offload == 1
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of maxmemory."
           description: "docs/operate/monitoring.md#slotwardmemorynearlimit"
+
+      - alert: SlotwardTierNearLimit
+        expr: >-
+          slotward_tier_data_bytes / slotward_tier_usable_bytes > 0.9
+          and on (cluster, job, instance) redis_instance_info{maxmemory_policy="noeviction"}
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its tier."
+          description: "docs/operate/monitoring.md#slotwardtiernearlimit"
 
       - alert: SlotwardWritesRefused
         expr: >-

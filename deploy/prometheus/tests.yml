@@ -171,6 +171,20 @@ tests:
         eval_time: 8m
         exp_samples: [{labels: '{alertname="SlotwardMemoryNearLimit",instance="node1"}', value: 1}]
 
+  - name: a node that offloads is judged by its tier
+    interval: 15s
+    input_series:
+      - {series: 'redis_memory_used_bytes{job="slotward-nodes",instance="node1"}', values: '95x60'}
+      - {series: 'redis_memory_max_bytes{job="slotward-nodes",instance="node1"}', values: '100x60'}
+      - {series: 'redis_instance_info{job="slotward-nodes",instance="node1",maxmemory_policy="noeviction"}', values: '1x60'}
+      - {series: 'slotward_tier_can_offload{job="slotward-nodes",instance="node1"}', values: '1x60'}
+      - {series: 'slotward_tier_data_bytes{job="slotward-nodes",instance="node1"}', values: '950x60'}
+      - {series: 'slotward_tier_usable_bytes{job="slotward-nodes",instance="node1"}', values: '1000x60'}
+    promql_expr_test:
+      - expr: 'count by (alertname, instance) (ALERTS{alertstate="firing"})'
+        eval_time: 8m
+        exp_samples: [{labels: '{alertname="SlotwardTierNearLimit",instance="node1"}', value: 1}]
+
   - name: writes are refused
     interval: 15s
     input_series:

@@ -24,6 +24,8 @@ SETTINGS = {
     "without a password": {"auth": {"enabled": False, "secretName": ""}},
     "with TLS": {"tls": {"secretName": "certificates", "authClients": "optional"}},
     "encrypted at rest": {"encryption": {"secretName": "keys"}, "restore": {"store": "s3://bucket/prod"}},
+    "with a tier": {"tier": {"size": "100Gi"}},
+    "with a tier of a storage class": {"tier": {"size": "1.5Ti", "className": "local-ssd"}},
     "large": {"masters": 20, "replicas": 2, "sentinels": {"count": 5}, "storage": {"size": "1Ti", "className": "fast"}},
     "a cache": {"settings": {"appendonly": False, "save": "", "maxmemory-policy": "allkeys-lru", "hz": 20}},
     "watched": {"metrics": {"podMonitor": {"enabled": True, "labels": {"team": "data"}}, "rules": {"enabled": True}}},

@@ -21,6 +21,7 @@ import time
 import redis
 
 from support.command_table import rows
+from support.tier import OFFLOAD_ALL
 from long.torture_moves import Moves
 from long.torture_skew import Skewed
 from long.torture_world import World
@@ -30,6 +31,7 @@ VARIANTS = {
     # One worker, and a log that is too short for replicas that were away.
     "narrow": (World, ["--io-threads", "1", "--repl-backlog-size", "16kb"]),
     "eviction": (World, ["--maxmemory", "12mb", "--maxmemory-policy", "allkeys-random"]),
+    "tier": (World, list(map(str, OFFLOAD_ALL))),
     "moves": (Moves, []),
     "skewed": (Skewed, []),
 }

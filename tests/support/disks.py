@@ -27,26 +27,31 @@ def _library():
 
 
 class Disk:
-    """The disk of a process that has not been started yet."""
+    """The disk of a process that has not been started yet, or that of the files with `only_file` in their path."""
 
-    def __init__(self, process):
+    def __init__(self, process, only_file=None):
         self.process = process
         self._control = process.folder.with_name(f"{process.folder.name}.disk")
         self._journal = self._control.with_name(f"{self._control.name}.synced")
         self._control.touch()
         self.repair()
         process.environment.update(LD_PRELOAD=str(_library()), FAULTY_DISK=str(self._control))
+        if only_file:
+            process.environment["FAULTY_FILE"] = only_file
 
-    def _set(self, is_hung=False, sync_delay_ms=0, error=0):
+    def _set(self, is_hung=False, sync_delay_ms=0, error=0, transfer_delay_ms=0):
         # In place, because the process has the file mapped.
         with open(self._control, "r+b") as file:
-            file.write(struct.pack("iii", is_hung, sync_delay_ms, error))
+            file.write(struct.pack("iiii", is_hung, sync_delay_ms, error, transfer_delay_ms))
 
     def repair(self):
         self._set()
 
     def slow_down(self, sync_delay_ms):
         self._set(sync_delay_ms=sync_delay_ms)
+
+    def delay_transfers(self, delay_ms):
+        self._set(transfer_delay_ms=delay_ms)
 
     def break_down(self, status):
         """`status` is `hung`, or a key of `ERRORS`."""

@@ -1,12 +1,14 @@
 // A preloaded library that makes a process's disk slow, hung or broken, and records what was fsynced.
 //
-// FAULTY_DISK names a control file, which `disks.py` writes. Standard output and error are exempt.
+// FAULTY_DISK names a control file, which `disks.py` writes. Standard output and error are exempt. If
+// FAULTY_FILE is set, only the files whose path contains it are affected, and so are their reads.
 
 #define _GNU_SOURCE
 #include <errno.h>
 #include <fcntl.h>
 #include <stdio.h>
 #include <stdlib.h>
+#include <string.h>
 #include <sys/mman.h>
 #include <sys/stat.h>
 #include <sys/syscall.h>
@@ -18,11 +20,13 @@ struct control {
     int sync_delay_ms;
     // An errno, or 0.
     int error;
+    int transfer_delay_ms;
 };
 
 static volatile struct control *control;
 // One line per fsync: the file's inode and size.
 static int journal = -1;
+static const char *only_file;
 
 __attribute__((constructor)) static void open_control(void) {
     const char *path = getenv("FAULTY_DISK");
@@ -33,18 +37,32 @@ __attribute__((constructor)) static void open_control(void) {
         abort();
     }
     close(fd);
+    only_file = getenv("FAULTY_FILE");
     snprintf(journal_path, sizeof journal_path, "%s.synced", path);
     journal = open(journal_path, O_WRONLY | O_CREAT | O_APPEND | O_CLOEXEC, 0600);
+}
+
+static int is_affected(int fd) {
+    char link[64];
+    char path[4096] = {0};
+    if (!only_file) {
+        return 1;
+    }
+    snprintf(link, sizeof link, "/proc/self/fd/%d", fd);
+    return readlink(link, path, sizeof path - 1) > 0 && strstr(path, only_file);
 }
 
 // Waits while the disk hangs. Returns whether the call fails, and then sets errno.
 static int fails(int fd, int needs_space) {
     struct stat file;
-    if (!control || !(control->is_hung || control->error) || fd <= STDERR_FILENO) {
+    if (!control || !(control->is_hung || control->error || control->transfer_delay_ms) || fd <= STDERR_FILENO) {
         return 0;
     }
-    if (fstat(fd, &file) != 0 || !(S_ISREG(file.st_mode) || S_ISDIR(file.st_mode))) {
+    if (fstat(fd, &file) != 0 || !(S_ISREG(file.st_mode) || S_ISDIR(file.st_mode)) || !is_affected(fd)) {
         return 0;
+    }
+    if (control->transfer_delay_ms) {
+        usleep(control->transfer_delay_ms * 1000);
     }
     while (control->is_hung) {
         usleep(10000);
@@ -91,4 +109,8 @@ ssize_t writev(int fd, const struct iovec *parts, int count) {
 // The server uses this only to overwrite.
 ssize_t pwrite64(int fd, const void *bytes, size_t count, off64_t offset) {
     return fails(fd, 0) ? -1 : syscall(SYS_pwrite64, fd, bytes, count, offset);
+}
+
+ssize_t pread64(int fd, void *bytes, size_t count, off64_t offset) {
+    return only_file && fails(fd, 0) ? -1 : syscall(SYS_pread64, fd, bytes, count, offset);
 }

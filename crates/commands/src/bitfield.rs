@@ -282,7 +282,8 @@ fn bitfield(call: &mut Call<'_>) -> Result<(), CmdError> {
     }
     let writes = ops.iter().filter(|op| op.action != Action::Get);
     let needed = writes.map(Op::bytes_needed).max().unwrap_or(0);
-    check_growth(call, call.db.stored_string(&key).map_or(0, |value| value.len()), needed)?;
+    let len = call.db.stored_string(&key).map_or(0, |value| value.len());
+    check_growth(call, len, needed)?;
     let (replies, changes) = call.db.string_edit(&key, |bytes| {
         let grows = bytes.len() < needed;
         pad_to(bytes, needed);

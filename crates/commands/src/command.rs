@@ -1,5 +1,7 @@
 //! The command table's entry type.
 
+use slotward_resp::Args;
+
 use crate::access_scope::AccessScope;
 use crate::active::Merge;
 use crate::arg::Arg;
@@ -29,6 +31,8 @@ pub struct Command {
     pub categories: &'static [&'static str],
     /// Key specifications.
     pub keys: &'static [KeySpec],
+    /// When the handler looks at the values of its keys.
+    pub value_use: ValueUse,
     /// Other resources that the command accesses, such as channels and databases.
     pub scope: AccessScope,
     /// Arguments to redact.
@@ -56,6 +60,17 @@ pub struct Command {
     pub script: &'static str,
 }
 
+/// When a command looks at the values of its keys. A wrong answer costs time, but changes no result.
+#[derive(Debug, Clone, Copy)]
+pub enum ValueUse {
+    /// With any arguments.
+    Always,
+    /// It only replaces or deletes them, or uses the keys' metadata.
+    Never,
+    /// With some arguments.
+    If(fn(Args<'_>) -> bool),
+}
+
 impl Command {
     /// Defaults for the fields that an entry omits.
     pub const BLANK: Command = Command {
@@ -66,6 +81,7 @@ impl Command {
         group: Group::Generic,
         categories: &[],
         keys: &[],
+        value_use: ValueUse::Always,
         scope: AccessScope::KEYS,
         secrets: Secrets::None,
         args: &[],
@@ -79,6 +95,16 @@ impl Command {
         run: Run::Container,
         script: "",
     };
+
+    /// Whether an offloaded value must be loaded before this call runs.
+    #[inline]
+    pub fn needs_values(&self, argv: Args<'_>) -> bool {
+        match self.value_use {
+            ValueUse::Always => true,
+            ValueUse::Never => false,
+            ValueUse::If(applies) => applies(argv),
+        }
+    }
 
     /// Sets the hints to clients and proxies.
     #[must_use]

@@ -7,7 +7,7 @@ use slotward_types::UnixMillis;
 use crate::active::Merge;
 use crate::arg::Arg;
 use crate::call::Call;
-use crate::command::{Arity, Command, Flags, Run};
+use crate::command::{Arity, Command, Flags, Run, ValueUse};
 use crate::effects::EventClass;
 use crate::error::CmdError;
 use crate::keys::{Access, KeySpec};
@@ -29,6 +29,7 @@ const RESTORE: Command = Command {
     flags: Flags::WRITE.union(Flags::DENYOOM),
     categories: &["dangerous"],
     keys: &[KeySpec::at(1, Access::OVERWRITE)],
+    value_use: ValueUse::Never,
     args: RESTORE_ARGS,
     since: "2.6.0",
     summary: "Creates a key from a `DUMP` payload.",

@@ -6,7 +6,7 @@ use slotward_types::UnixMillis;
 use crate::active::Merge;
 use crate::arg::Arg;
 use crate::call::Call;
-use crate::command::{Arity, Command, Flags, Group, Run};
+use crate::command::{Arity, Command, Flags, Group, Run, ValueUse};
 use crate::effects::EventClass;
 use crate::error::CmdError;
 use crate::keys::{Access, KeySpec};
@@ -70,6 +70,7 @@ const fn setter(
         arity: Arity::AtLeast(3),
         flags: Flags::WRITE.union(Flags::FAST),
         keys: CHANGED_KEY,
+        value_use: ValueUse::Never,
         args,
         since,
         summary,
@@ -93,6 +94,7 @@ const fn getter(
         arity: Arity::Exactly(2),
         flags: Flags::READ.union(Flags::FAST),
         keys: READ_KEY,
+        value_use: ValueUse::Never,
         args: ONE_KEY,
         since,
         summary,
@@ -186,6 +188,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         arity: Arity::Exactly(2),
         flags: Flags::WRITE.union(Flags::FAST),
         keys: &[KeySpec::at(1, Access::CHANGE)],
+        value_use: ValueUse::Never,
         args: &[Arg::key("key")],
         since: "2.2.0",
         summary: "Removes the key's TTL.",

@@ -7,7 +7,7 @@ use crate::access_scope::{AccessScope, Databases};
 use crate::active::Merge;
 use crate::arg::Arg;
 use crate::call::Call;
-use crate::command::{Arity, Command, Flags, Run};
+use crate::command::{Arity, Command, Flags, Run, ValueUse};
 use crate::effects::EventClass;
 use crate::error::CmdError;
 use crate::keys::{Access, KeySpec};
@@ -25,6 +25,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         arity: Arity::AtLeast(2),
         flags: Flags::WRITE.union(Flags::USUALLY_FAST),
         keys: &[KeySpec::from(1, Access::REMOVE)],
+        value_use: ValueUse::Never,
         args: KEYS_ARG,
         since: "1.0.0",
         summary: "Removes keys and returns the number removed.",
@@ -40,6 +41,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         arity: Arity::AtLeast(2),
         flags: Flags::WRITE.union(Flags::FAST),
         keys: &[KeySpec::from(1, Access::REMOVE)],
+        value_use: ValueUse::Never,
         args: KEYS_ARG,
         since: "4.0.0",
         summary: "Removes keys; large values are freed in the background.",
@@ -55,6 +57,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         arity: Arity::AtLeast(2),
         flags: Flags::READ.union(Flags::FAST),
         keys: &[KeySpec::from(1, Access::PEEK)],
+        value_use: ValueUse::Never,
         args: KEYS_ARG,
         since: "1.0.0",
         summary: "Counts the given keys that exist; a key named twice counts twice.",
@@ -70,6 +73,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         arity: Arity::AtLeast(2),
         flags: Flags::READ.union(Flags::FAST),
         keys: &[KeySpec::from(1, Access::PEEK)],
+        value_use: ValueUse::Never,
         args: KEYS_ARG,
         since: "3.2.1",
         summary: "Updates the access time of keys and returns the number that exist.",
@@ -84,6 +88,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         arity: Arity::Exactly(2),
         flags: Flags::READ.union(Flags::FAST),
         keys: &[KeySpec::at(1, Access::PEEK)],
+        value_use: ValueUse::Never,
         args: ONE_KEY,
         since: "1.0.0",
         summary: "Returns the type of the key's value.",
@@ -184,6 +189,7 @@ const fn object(
         arity: Arity::Exactly(3),
         flags: Flags::READ,
         keys: OBJECT_KEY,
+        value_use: ValueUse::Never,
         args: ONE_KEY,
         since,
         summary,

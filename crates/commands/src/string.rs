@@ -17,7 +17,7 @@ use crate::access_scope::AccessScope;
 use crate::active::Merge;
 use crate::arg::Arg;
 use crate::call::Call;
-use crate::command::{Arity, Command, Deprecated, Flags, Group, Run};
+use crate::command::{Arity, Command, Deprecated, Flags, Group, Run, ValueUse};
 use crate::effects::EventClass;
 use crate::error::CmdError;
 use crate::expire::{Unit, parse_expiry_time};
@@ -60,6 +60,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     },
     Command {
         keys: &[KeySpec::at(1, Access::READ_UPDATE.union(Access::VARIABLE))],
+        value_use: ValueUse::If(set_reads_value),
         scope: AccessScope::access(access_of_set),
         args: &[
             Arg::key("key"),
@@ -165,6 +166,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         merge: Merge::Always,
         run: Run::Data(setnx),
         script: "> SETNX k a\n1\n> SETNX k b\n0\n> GET k\na\n",
+        value_use: ValueUse::Never,
         ..string_command("setnx", Arity::Exactly(3), WRITE_OOM_FAST)
     },
     Command {
@@ -177,6 +179,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         run: Run::Data(setex),
         script: "> SETEX k 10 a\nOK\n> TTL k\n10\n> SETEX k 0 a\n\
             (error) ERR invalid expire time in 'setex' command\n",
+        value_use: ValueUse::Never,
         ..string_command("setex", Arity::Exactly(4), WRITE_OOM)
     },
     Command {
@@ -189,6 +192,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         run: Run::Data(psetex),
         script: "> PSETEX k 10000 a\nOK\n> PTTL k\n10000\n> PSETEX k -1 a\n\
             (error) ERR invalid expire time in 'psetex' command\n",
+        value_use: ValueUse::Never,
         ..string_command("psetex", Arity::Exactly(4), WRITE_OOM)
     },
     Command {
@@ -202,6 +206,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         run: Run::Data(mset),
         script: "> MSET a 1 b 2\nOK\n> MGET a b\n1) 1\n2) 2\n> MSET a 1 b\n\
             (error) ERR wrong number of arguments for 'mset' command\n",
+        value_use: ValueUse::Never,
         ..string_command("mset", Arity::AtLeast(3), WRITE_OOM)
     },
     Command {
@@ -213,6 +218,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         merge: Merge::Always,
         run: Run::Data(msetnx),
         script: "> MSETNX a 1 b 2\n1\n> MSETNX b 3 c 4\n0\n> MGET a b c\n1) 1\n2) 2\n3) (nil)\n",
+        value_use: ValueUse::Never,
         ..string_command("msetnx", Arity::AtLeast(3), WRITE_OOM)
     },
     Command {
@@ -409,6 +415,11 @@ fn get(call: &mut Call<'_>) -> Result<(), CmdError> {
 fn access_of_set(argv: Args<'_>) -> Access {
     let has_get = argv.from(3).iter().any(|arg| arg.eq_ignore_ascii_case(b"GET"));
     if has_get { Access::READ_UPDATE } else { Access::OVERWRITE }
+}
+
+fn set_reads_value(argv: Args<'_>) -> bool {
+    let options = [&b"GET"[..], b"IFEQ", b"IFNE", b"IFDEQ", b"IFDNE"];
+    argv.iter().skip(3).any(|arg| options.iter().any(|option| arg.eq_ignore_ascii_case(option)))
 }
 
 fn set(call: &mut Call<'_>) -> Result<(), CmdError> {
@@ -626,7 +637,7 @@ fn mget(call: &mut Call<'_>) -> Result<(), CmdError> {
     call.reply.array(call.argv.len() - 1);
     let mut size = ReplyCheck::new(call.reply, call.settings.memory_limit);
     for index in 1..call.argv.len() {
-        let len = |index| call.db.stored_string(&call.key(index)).map_or(0, |value| value.len());
+        let len = |index| call.db.approximate_string_len(&call.key(index));
         size.check(call.reply, || (1..call.argv.len()).map(len))?;
         if reply_value(call, &call.key(index)).is_err() {
             call.reply.null();

@@ -436,6 +436,12 @@ const CHECKS: &[Check] = &[
     ("replicaof", "replicaof conflicts with sentinels, which assign the master", |s| {
         s.replicaof.is_none() || s.sentinels.is_empty()
     }),
+    ("maxmemory", "tier-dir needs a maxmemory, which decides when values are offloaded", |s| {
+        s.tier_dir.is_empty() || s.tier_offload_all || s.maxmemory.to_bytes(100).unwrap_or(0) > 0
+    }),
+    ("tier-size", "tier-size must be 0 or at least 32mb", |s| {
+        s.tier_size == 0 || s.tier_size >= 32 << 20
+    }),
 ];
 
 fn is_plain_name(name: &str) -> bool {

@@ -327,6 +327,16 @@ settings! {
     maxmemory_samples: u32 = "maxmemory-samples", "5" => row(Int(1, 64));
     /// Eviction effort; higher values evict faster at the cost of latency.
     maxmemory_eviction_tenacity: u32 = "maxmemory-eviction-tenacity", "10" => row(Int(0, 100));
+    /// Directory on a local SSD for rarely used values (docs/operate/tiering.md); empty disables it.
+    tier_dir: String = "tier-dir", "" => row(Text).per_node().at_start();
+    /// Disk space that offloaded values may use; 0 is 20 times `maxmemory`.
+    tier_size: u64 = "tier-size", "0" => row(Memory(0, MAX));
+    /// Size below which values stay in memory.
+    tier_value_min: u64 = "tier-value-min", "256" => row(Memory(0, MAX));
+    /// Number of threads that read offloaded values.
+    tier_threads: u32 = "tier-threads", "8" => row(Int(1, 256)).at_start();
+    /// Offload every eligible value after every command (for tests).
+    tier_offload_all: bool = "tier-offload-all", "no" => row(Bool).hidden();
     /// Replicas ignore `maxmemory`.
     replica_ignore_maxmemory: bool = "replica-ignore-maxmemory", "yes" =>
         row(Bool).alias(&["slave-ignore-maxmemory"]);

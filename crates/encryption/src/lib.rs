@@ -10,6 +10,7 @@
 
 mod convert;
 mod disk;
+mod ephemeral;
 mod files;
 mod format;
 mod keys;
@@ -23,6 +24,7 @@ mod tests;
 mod writer;
 
 pub use disk::EncryptedDisk;
+pub use ephemeral::EphemeralCipher;
 pub use files::files_in;
 pub use keys::{KeyError, KeyId, KeySet, Protection};
 pub use spool::SpoolFile;

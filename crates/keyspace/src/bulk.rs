@@ -111,6 +111,9 @@ impl Keyspace {
     pub fn new_staging(&self) -> Keyspace {
         let staging = Keyspace::new(self.databases(), self.slots.seed());
         staging.set_access_rule(self.access_rule.get());
+        if let Some(tiering) = self.tiering.get() {
+            staging.set_tiering(tiering.clone());
+        }
         staging
     }
 

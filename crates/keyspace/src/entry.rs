@@ -6,8 +6,8 @@
 //!      1..4  LRU/LFU access bits
 //!      4..6  length of the key, if it is not long
 //!      6..8  length of the value, if it is inline
-//!      8..   [length of a long key: 8] [expiry: 8] [integer 8 | collection 8 | array, document or buffer 24 |
-//!            shared buffer 32] key [inline value]
+//!      8..   [length of a long key: 8] [expiry: 8] [integer 8 | collection 8 | record in the tier 16 |
+//!            array, document or buffer 24 | shared buffer 32] key [inline value]
 //! ```
 //!
 //! Everything before the key is aligned to 8. But short strings are *compact*: aligned to 2, and with a byte for each length.
@@ -25,6 +25,7 @@
 mod collection;
 mod defrag;
 mod lent;
+mod offloaded;
 mod other;
 mod shape;
 
@@ -36,13 +37,15 @@ use std::sync::Arc;
 use bytes::Bytes;
 use slotward_json::Document;
 use slotward_sketch::Sketch;
+use slotward_tier::Record;
 use slotward_timeseries::Series;
 use slotward_types::UnixMillis;
 
 use crate::collections::Expiring;
 use crate::collections::{Array, Hash, List, Set, SortedSet, Stream, VectorSet};
 use crate::table::Thin;
-use crate::value::{Encoding, EntryRef, Str, StrBuf, Value, ValueRef, parse_int};
+use crate::tiering::Form;
+use crate::value::{Encoding, EntryRef, KeyRef, Kind, Str, StrBuf, Value, ValueRef, parse_int};
 
 pub(crate) use collection::{Collection, Foreign, collection_at, collection_ref};
 use lent::Lent;
@@ -70,7 +73,7 @@ const SET: u8 = 6;
 const ZSET: u8 = 7;
 const STREAM: u8 = 8;
 const ARRAY: u8 = 9;
-const VECTOR_SET: u8 = 10;
+const OFFLOADED: u8 = 10;
 const SKETCH: u8 = 11;
 const JSON: u8 = 12;
 const SERIES: u8 = 13;
@@ -83,6 +86,7 @@ pub(crate) const VOLATILE: u64 = 1;
 // Inline payloads must be small, need no more than entry alignment, and mostly share one size.
 const _: () = assert!(
     size_of::<Array>() == 24
+        && align_of::<Record>() <= ALIGN
         && size_of::<Document>() == 24
         && align_of::<Array>() <= ALIGN
         && align_of::<Document>() <= ALIGN
@@ -122,8 +126,8 @@ pub(crate) enum Payload<'a> {
     Stream(Box<Stream>),
     /// A sparse array.
     Array(Array),
-    /// A vector set.
-    VectorSet(Box<VectorSet>),
+    /// A value in the tier: see [`offloaded`].
+    Offloaded(Record),
     /// A sketch.
     Sketch(Box<Sketch>),
     /// A JSON document.
@@ -156,7 +160,7 @@ impl<'a> Payload<'a> {
             Payload::ZSet(_) => ZSET,
             Payload::Stream(_) => STREAM,
             Payload::Array(_) => ARRAY,
-            Payload::VectorSet(_) => VECTOR_SET,
+            Payload::Offloaded(_) => OFFLOADED,
             Payload::Sketch(_) => SKETCH,
             Payload::Json(_) => JSON,
             Payload::Series(_) => SERIES,
@@ -211,7 +215,7 @@ impl From<Value> for Payload<'static> {
             Value::ZSet(zset) => Payload::ZSet(zset),
             Value::Stream(stream) => Payload::Stream(stream),
             Value::Array(array) => Payload::Array(array),
-            Value::VectorSet(set) => Payload::VectorSet(set),
+            Value::VectorSet(set) => Payload::Other(Box::new(Other::VectorSet(set))),
             Value::Sketch(sketch) => Payload::Sketch(sketch),
             Value::Json(document) => Payload::Json(document),
             Value::Series(series) => Payload::Series(series),
@@ -383,7 +387,16 @@ impl<'a> EntryView<'a> {
         self.kind_code() <= SHARED
     }
 
-    /// The value.
+    /// The value's type.
+    #[inline]
+    pub(crate) fn kind(self) -> Kind {
+        match self.record() {
+            Some(record) => Form::of_record(record).kind,
+            None => self.value().kind(),
+        }
+    }
+
+    /// The value, which must not be offloaded.
     #[inline]
     pub(crate) fn value(self) -> ValueRef<'a> {
         let offset = payload_offset(self.shape());
@@ -404,18 +417,18 @@ impl<'a> EntryView<'a> {
                 ZSET => ValueRef::ZSet(&*self.at::<SortedSet>(offset)),
                 STREAM => ValueRef::Stream(&*self.at::<Box<Stream>>(offset)),
                 ARRAY => ValueRef::Array(&*self.at::<Array>(offset)),
-                VECTOR_SET => ValueRef::VectorSet(&*self.at::<Box<VectorSet>>(offset)),
                 SKETCH => ValueRef::Sketch(&*self.at::<Box<Sketch>>(offset)),
                 JSON => ValueRef::Json(&*self.at::<Document>(offset)),
                 SERIES => ValueRef::Series(&*self.at::<Box<Series>>(offset)),
                 OTHER => (*self.at::<Box<Other>>(offset)).value(),
-                _ => self.lent_holder_value(),
+                _ => self.indirect_value(),
             }
         }
     }
 
     #[cold]
-    fn lent_holder_value(self) -> ValueRef<'a> {
+    fn indirect_value(self) -> ValueRef<'a> {
+        assert!(self.is_lent(), "an offloaded value is used without being loaded");
         self.holder().value()
     }
 
@@ -430,6 +443,7 @@ impl<'a> EntryView<'a> {
         match self.kind_code() {
             BUFFER | SHARED => Encoding::Raw,
             LENT => self.holder().encoding(),
+            OFFLOADED => Form::of_record(self.record().expect("it is offloaded")).encoding,
             INLINE if self.has_encoding_override() => Encoding::Raw,
             INT if self.has_encoding_override() => Encoding::EmbStr,
             _ => self.value().encoding(),
@@ -444,6 +458,11 @@ impl<'a> EntryView<'a> {
     /// The public view: key, value and expiry time.
     pub(crate) fn entry_ref(self) -> EntryRef<'a> {
         EntryRef { key: self.key(), value: self.value(), expires_at: self.expires_at() }
+    }
+
+    /// The public view without the value.
+    pub(crate) fn key_ref(self) -> KeyRef<'a> {
+        KeyRef { key: self.key(), kind: self.kind() }
     }
 
     /// The 24 LRU/LFU access bits.
@@ -468,6 +487,9 @@ impl<'a> EntryView<'a> {
 
     /// Heap bytes outside the entry's own allocation.
     fn heap_bytes(self) -> usize {
+        if self.is_offloaded() {
+            return 0;
+        }
         match self.value() {
             ValueRef::String(_) if self.kind_code() == BUFFER => {
                 // SAFETY: the payload of a `BUFFER` entry is a `Vec<u8>`.
@@ -480,7 +502,7 @@ impl<'a> EntryView<'a> {
             ValueRef::ZSet(zset) => zset.heap_bytes(),
             ValueRef::Stream(stream) => size_of::<Stream>() + stream.heap_bytes(),
             ValueRef::Array(array) => array.heap_bytes(),
-            ValueRef::VectorSet(set) => size_of::<VectorSet>() + set.heap_bytes(),
+            ValueRef::VectorSet(set) => size_of::<(Other, VectorSet)>() + set.heap_bytes(),
             ValueRef::Sketch(sketch) => size_of::<Sketch>() + sketch.heap_bytes(),
             ValueRef::Json(document) => document.heap_bytes(),
             ValueRef::Series(series) => size_of::<Series>() + series.heap_bytes(),
@@ -499,7 +521,7 @@ unsafe impl Send for Entry {}
 unsafe impl Sync for Entry {}
 const _: () = {
     const fn assert_send_sync<T: Send + Sync>() {}
-    assert_send_sync::<(Vec<u8>, List, Hash, Set, SortedSet, Box<Stream>, Array, Box<VectorSet>)>();
+    assert_send_sync::<(Vec<u8>, List, Hash, Set, SortedSet, Box<Stream>, Array, Record)>();
     assert_send_sync::<(Box<Sketch>, Box<Series>, Document, Box<Other>)>();
 };
 
@@ -593,7 +615,7 @@ impl Entry {
                 Payload::ZSet(zset) => view.at::<SortedSet>(offset).write(zset),
                 Payload::Stream(stream) => view.at::<Box<Stream>>(offset).write(stream),
                 Payload::Array(array) => view.at::<Array>(offset).write(array),
-                Payload::VectorSet(set) => view.at::<Box<VectorSet>>(offset).write(set),
+                Payload::Offloaded(record) => view.at::<Record>(offset).write(record),
                 Payload::Sketch(sketch) => view.at::<Box<Sketch>>(offset).write(sketch),
                 Payload::Json(document) => view.at::<Document>(offset).write(document),
                 Payload::Series(series) => view.at::<Box<Series>>(offset).write(series),
@@ -622,7 +644,7 @@ impl Entry {
                 ZSET => Payload::ZSet(view.at::<SortedSet>(offset).read()),
                 STREAM => Payload::Stream(view.at::<Box<Stream>>(offset).read()),
                 ARRAY => Payload::Array(view.at::<Array>(offset).read()),
-                VECTOR_SET => Payload::VectorSet(view.at::<Box<VectorSet>>(offset).read()),
+                OFFLOADED => Payload::Offloaded(view.at::<Record>(offset).read()),
                 SKETCH => Payload::Sketch(view.at::<Box<Sketch>>(offset).read()),
                 JSON => Payload::Json(view.at::<Document>(offset).read()),
                 SERIES => Payload::Series(view.at::<Box<Series>>(offset).read()),
@@ -748,7 +770,10 @@ impl Entry {
     }
 
     /// Replaces the expiry time.
-    pub(crate) fn with_expiry(self, expires_at: Option<UnixMillis>) -> Entry {
+    pub(crate) fn with_expiry(mut self, expires_at: Option<UnixMillis>) -> Entry {
+        if let Some(record) = self.record_mut() {
+            record.mark_new_expiry();
+        }
         let view = self.view();
         if expires_at.is_some() == view.expires_at().is_some() {
             self.write_expiry(expires_at);
@@ -784,7 +809,7 @@ impl Entry {
                 Payload::ZSet(zset) => Value::ZSet(zset),
                 Payload::Stream(stream) => Value::Stream(stream),
                 Payload::Array(array) => Value::Array(array),
-                Payload::VectorSet(set) => Value::VectorSet(set),
+                Payload::Offloaded(_) => unreachable!("an offloaded value is loaded first"),
                 Payload::Sketch(sketch) => Value::Sketch(sketch),
                 Payload::Json(document) => Value::Json(document),
                 Payload::Series(series) => Value::Series(series),

@@ -1,8 +1,8 @@
 //! A node's databases, and the operations that need no slot lock.
 
 use std::ops::Range;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 use slotward_sketch::Sketch;
@@ -20,6 +20,7 @@ use crate::skew::SkewCache;
 use crate::slots::Slots;
 use crate::snapshot::Snapshots;
 use crate::table::Table;
+use crate::tiering::Tiering;
 use crate::value::{Value, ValueRef};
 use crate::watch::Watches;
 
@@ -57,6 +58,7 @@ pub struct Keyspace {
     pub(crate) field_expiry: FieldExpiry,
     pub(crate) series: SeriesIndex,
     pub(crate) skew: SkewCache,
+    pub(crate) tiering: OnceLock<Arc<dyn Tiering>>,
     lazy_free: Mutex<Vec<Value>>,
     /// Whether `lazy_free` has values. Eviction checks this for each key, without locking.
     has_lazy_free: AtomicBool,
@@ -78,6 +80,7 @@ impl Keyspace {
             field_expiry: FieldExpiry::new(),
             series: SeriesIndex::default(),
             skew: SkewCache::default(),
+            tiering: OnceLock::new(),
             lazy_free: Mutex::default(),
             has_lazy_free: AtomicBool::new(false),
         }
@@ -139,7 +142,7 @@ impl Keyspace {
         if let Some(table) = self.slots.table(db, key.slot) {
             // SAFETY: the slot is locked above and unlocked below.
             let found = unsafe { (*table).find(key.hash, key.bytes) };
-            match found.map(EntryView::value) {
+            match found.filter(|entry| !entry.is_offloaded()).map(EntryView::value) {
                 Some(ValueRef::Hash(hash)) => hash.prefetch(members),
                 Some(ValueRef::Set(set)) => set.prefetch(members),
                 Some(ValueRef::ZSet(zset)) => zset.prefetch(members),

@@ -1,7 +1,7 @@
 //! The in-memory store: 16384 slots per database, their contents and their locks.
 //!
-//! Covers slot locks, hash tables, entries, value encodings, expiry, snapshot capture, watches and
-//! memory accounting. Commands, replication, eviction policy and clocks live elsewhere: time is
+//! Covers slot locks, hash tables, entries, value encodings, expiry, snapshot capture, watches,
+//! offloading and memory accounting. Commands, replication, eviction policy and clocks live elsewhere: time is
 //! passed in as `now`.
 //!
 //! **Invariants:** a table is accessed only while its slot is held; an entry occupies exactly one
@@ -26,6 +26,7 @@ mod skew;
 mod slots;
 mod snapshot;
 mod table;
+mod tiering;
 mod value;
 mod waiting;
 mod watch;
@@ -41,8 +42,10 @@ pub use listen::{BulkChange, DbEvent, DbEvents, Listener, Observer};
 pub use lock::{AnyOrderGuard, LockWait, Locked, SlotGuard};
 pub use sampler::{KeyHandle, Sample, Sampler};
 pub use snapshot::{LargeEntry, SnapshotId, SnapshotSink, WalkCursor, WalkStep};
+pub use tiering::{OffloadedEntries, OffloadedEntry, Room, SizeRange, Tiering};
 pub use value::{
-    Encoding, EncodingLimits, EntryRef, Kind, ObjectInfo, Str, StrBuf, Value, ValueRef, WrongType,
+    Encoding, EncodingLimits, EntryRef, KeyRef, Kind, ObjectInfo, Str, StrBuf, Value, ValueRef,
+    WrongType,
 };
 pub use waiting::{ReadyKey, WaitRegistration, Waiter, WakeMask};
 pub use watch::Watch;

@@ -22,6 +22,7 @@ use crate::collections::Frozen;
 use crate::entry::{Entry, EntryView};
 use crate::keyspace::{DbIndex, Keyspace};
 use crate::table::{Bucket, Table};
+use crate::tiering::OffloadedEntry;
 use crate::value::{Encoding, EntryRef};
 
 /// Stamps have 16 bits. When the numbers run out, running snapshots and all stamps are renumbered.
@@ -61,6 +62,9 @@ pub trait SnapshotSink: Send + Sync {
     /// Like `group` and `group_ahead`, for an entry that would take too long to encode under the
     /// lock. Writers may wait until it is dropped.
     fn large(&self, entry: LargeEntry);
+
+    /// Like `group` and `group_ahead`, for an entry whose value is in the tier.
+    fn offloaded(&self, db: DbIndex, entry: OffloadedEntry<'_>);
 }
 
 /// A key with a frozen value.
@@ -87,6 +91,7 @@ pub(crate) fn is_large(entry: EntryView<'_>) -> bool {
     }
     // The settings limit the size of the packed encodings of hashes, sets and sorted sets.
     entry.memory() >= LARGE_BYTES_MIN
+        && !entry.is_offloaded()
         && (entry.value().as_expiring().is_none()
             || matches!(entry.encoding(), Encoding::HashTable | Encoding::SkipList))
 }
@@ -292,7 +297,12 @@ impl State {
         for snapshot in self.running.iter().filter(|snapshot| snapshot.number > stamp) {
             let Some(db) = snapshot.db_by_content.get(&content) else { continue };
             let mut large_keys = Vec::new();
+            let mut has_offloaded = false;
             let mut entries = table.entries(bucket).filter_map(|entry| {
+                if entry.is_offloaded() {
+                    has_offloaded = true;
+                    return None;
+                }
                 if is_large(entry) {
                     large_keys.push(entry.key().to_vec());
                     return None;
@@ -306,9 +316,15 @@ impl State {
             }
             // The sink may have skipped the rest.
             entries.for_each(drop);
+            if has_offloaded {
+                let offloaded = table.entries(bucket).filter_map(OffloadedEntry::of);
+                offloaded.for_each(|entry| snapshot.sink.offloaded(*db, entry));
+            }
             large_keys.iter().for_each(|key| snapshot.sink.large(freeze(*db, table, key)));
         }
-        let sizes = table.entries(bucket).map(|entry| entry.entry_ref().value.content_bytes());
+        let sizes = table
+            .entries(bucket)
+            .map(|entry| if entry.is_offloaded() { 0 } else { entry.value().content_bytes() });
         let cost = walker.map_or(0, |_| sizes.map(|bytes| 1 + bytes / BYTES_PER_COST).sum());
         table.set_stamp(bucket, newest.number);
         cost

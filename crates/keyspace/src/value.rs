@@ -449,6 +449,15 @@ pub struct EntryRef<'a> {
     pub expires_at: Option<UnixMillis>,
 }
 
+/// A borrowed key, and the type of its value.
+#[derive(Debug, Clone, Copy)]
+pub struct KeyRef<'a> {
+    /// The key.
+    pub key: &'a [u8],
+    /// The type of its value.
+    pub kind: Kind,
+}
+
 /// Key metadata for `OBJECT`, `DEBUG OBJECT` and `MEMORY USAGE`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ObjectInfo {

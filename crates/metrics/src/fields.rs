@@ -130,6 +130,19 @@ pub(crate) static FIELDS: &[Field] = &[
     gauge("module_fork_in_progress", "redis_module_fork_in_progress", "Whether a module has forked the process."),
     gauge("module_fork_last_cow_size", "redis_module_fork_last_cow_size", "Memory overhead of the last module fork."),
 
+    // Tiered storage.
+    gauge("tier_can_offload", "slotward_tier_can_offload", "Whether the tier can make room in memory."),
+    gauge("tier_keys", "slotward_tier_keys", "Keys whose values are offloaded."),
+    gauge("tier_data_bytes", "slotward_tier_data_bytes", "Size of the offloaded values."),
+    gauge("tier_usable_bytes", "slotward_tier_usable_bytes", "Size of the values that the tier can be relied on to hold."),
+    gauge("tier_disk_bytes", "slotward_tier_disk_bytes", "Disk space that the tier uses."),
+    counter("tier_reads", "slotward_tier_reads_total", "Reads from the tier's disk."),
+    counter("tier_blocking_reads", "slotward_tier_blocking_reads_total", "Reads from the tier's disk that blocked the thread of a command."),
+    counter("tier_read_bytes", "slotward_tier_read_bytes_total", "Bytes read from the tier's disk."),
+    counter("tier_written_bytes", "slotward_tier_written_bytes_total", "Bytes written to the tier's disk."),
+    counter("tier_load_waits", "slotward_tier_load_waits_total", "Commands that waited for offloaded values."),
+    counter("tier_write_waits", "slotward_tier_write_waits_total", "Commands that waited for offloading to make room."),
+
     // Stats.
     counter("total_connections_received", "redis_connections_received_total", "Connections accepted."),
     counter("total_commands_processed", "redis_commands_processed_total", "Commands executed."),

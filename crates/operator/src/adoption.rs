@@ -61,6 +61,7 @@ pub(crate) fn check_release(
         ("auth", cluster.spec.auth.secret_name.is_some()),
         ("tls", cluster.spec.tls.is_some()),
         ("encryption", cluster.spec.encryption.is_some()),
+        ("tier", cluster.spec.tier.is_some()),
         ("region", cluster.spec.region.is_some()),
     ] {
         ensure!(volumes.iter().any(|one| one["name"] == volume) == is_wanted, differs(volume));

@@ -40,6 +40,8 @@ pub(crate) struct Spec {
     pub(crate) auth: Auth,
     pub(crate) tls: Option<Tls>,
     pub(crate) encryption: Option<Encryption>,
+    /// The volume for offloaded values.
+    pub(crate) tier: Option<Storage>,
     pub(crate) updates: Updates,
     pub(crate) maintenance_window: Option<Window>,
     #[serde(default)]
@@ -364,6 +366,7 @@ fn without_unset(spec: &Value) -> Value {
     let optional = [
         ("tls", "secretName"),
         ("encryption", "secretName"),
+        ("tier", "size"),
         ("backup", "store"),
         ("restore", "store"),
         ("region", "name"),
@@ -376,7 +379,7 @@ fn without_unset(spec: &Value) -> Value {
     if spec["auth"]["enabled"] == false {
         spec["auth"]["secretName"] = Value::Null;
     }
-    for section in ["/backup", "/region", "/restore", "/sentinels/storage", "/storage"] {
+    for section in ["/backup", "/region", "/restore", "/sentinels/storage", "/storage", "/tier"] {
         if let Some(Value::Object(fields)) = spec.pointer_mut(section) {
             fields.retain(|_, value| value != "");
         }

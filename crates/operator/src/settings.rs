@@ -8,6 +8,7 @@ use crate::resource::{Cluster, Component, Invalid, Mode, bytes};
 
 pub(crate) const HTTP_PORT: u16 = 9121;
 pub(crate) const REGION_PORT: u16 = 7443;
+pub(crate) const TIER_PATH: &str = "/tier";
 /// The proxy ports: the name of the Service and container port, the setting, and the number.
 pub(crate) const PROXY_PORTS: [(&str, &str, u16); 2] =
     [("master", "proxy-port", 6380), ("replicas", "proxy-read-port", 6381)];
@@ -129,6 +130,13 @@ fn base_lines(cluster: &Cluster, component: Component) -> Vec<String> {
             "region-cert-file /run/region/tls.crt".to_owned(),
             "region-key-file /run/region/tls.key".to_owned(),
             "region-ca-cert-file /run/region/ca.crt".to_owned(),
+        ]);
+    }
+    if let Some(volume_bytes) = spec.tier.as_ref().and_then(|tier| bytes(&tier.size)) {
+        // The rest is for the file system.
+        lines.extend([
+            format!("tier-dir {TIER_PATH}"),
+            format!("tier-size {}", volume_bytes * 9 / 10),
         ]);
     }
     let limit = bytes(&cluster.pods(component).resources["limits"]["memory"]);

@@ -12,7 +12,7 @@ use crate::credentials;
 use crate::data_path::{self, DATA_PATH};
 use crate::merge::merge;
 use crate::resource::{Cluster, Component, Invalid};
-use crate::settings::{self, HTTP_PORT, PROXY_PORTS, REGION_PORT};
+use crate::settings::{self, HTTP_PORT, PROXY_PORTS, REGION_PORT, TIER_PATH};
 
 const PASSWORD_FILE: &str = "/run/auth/password";
 const REVISION_ANNOTATION: &str = "slotward.dev/revision";
@@ -68,7 +68,8 @@ pub(crate) fn member(
         },
     });
     merge(&mut template, &specific);
-    let patches = [stop_guard(cluster, component), region(cluster, component)];
+    let patches =
+        [stop_guard(cluster, component), region(cluster, component), tier(cluster, component)];
     for patch in patches.iter().flatten().chain(&cluster.pods(component).pod_template) {
         merge(&mut template, patch);
     }
@@ -124,6 +125,22 @@ fn region(cluster: &Cluster, component: Component) -> Option<Value> {
         }],
         "volumes": [{"name": "region", "secret": {"secretName": region.secret_name}}],
     }}))
+}
+
+/// A patch with the volume for offloaded values.
+fn tier(cluster: &Cluster, component: Component) -> Option<Value> {
+    let tier = cluster.spec.tier.as_ref().filter(|_| component == Component::Node)?;
+    let volume = match &tier.class_name {
+        Some(class_name) => json!({"name": "tier", "ephemeral": {"volumeClaimTemplate": {"spec": {
+            "accessModes": ["ReadWriteOnce"],
+            "storageClassName": class_name,
+            "resources": {"requests": {"storage": tier.size}},
+        }}}}),
+        None => json!({"name": "tier", "emptyDir": {"sizeLimit": tier.size}}),
+    };
+    let mounts = [json!({"name": "tier", "mountPath": TIER_PATH})];
+    let container = json!({"name": component.name(), "volumeMounts": mounts});
+    Some(json!({"spec": {"containers": [container], "volumes": [volume]}}))
 }
 
 fn container(cluster: &Cluster, component: Component) -> Value {
@@ -220,4 +237,49 @@ pub(crate) fn pod(cluster: &Cluster, mut container: Value) -> Value {
         "containers": [container],
         "volumes": volumes,
     }})
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::resource::Platform;
+
+    /// A resource with the schema's defaults.
+    fn cluster(tier: &Value, limits: &Value) -> Cluster {
+        let storage = json!({"size": "1Gi"});
+        let spec = json!({
+            "image": "slotward", "mode": "cluster", "masters": 3, "replicas": 1, "rebalance": true,
+            "maxmemoryPercent": 70, "resources": {"limits": limits}, "storage": storage,
+            "sentinels": {"count": 3, "storage": storage, "resources": {}},
+            "auth": {"passwordKey": "password", "oldPasswordSeconds": 0},
+            "updates": "automatic", "tier": tier,
+        });
+        let resource = json!({"metadata": {"name": "cache", "namespace": "data"}, "spec": spec});
+        let platform = Platform { domain: "cluster.local".to_owned(), is_openshift: false };
+        Cluster::parse(&resource, &platform).unwrap()
+    }
+
+    #[test]
+    fn nodes_get_a_tier_if_they_have_a_memory_limit() {
+        let limits = json!({"memory": "1Gi"});
+        let template = |tier: Value, component| {
+            member(&cluster(&tier, &limits), component, &json!({}), None).unwrap()
+        };
+        let volume = |template: &Value| {
+            let volumes = template["spec"]["volumes"].as_array().unwrap();
+            volumes.iter().find(|volume| volume["name"] == "tier").cloned()
+        };
+        let local = template(json!({"size": "10G", "className": ""}), Component::Node);
+        assert_eq!(volume(&local).unwrap()["emptyDir"]["sizeLimit"], "10G");
+        assert!(settings(&local).unwrap().contains("tier-dir /tier\ntier-size 9000000000\n"));
+        let claimed = template(json!({"size": "10G", "className": "ssd"}), Component::Node);
+        let claim = &volume(&claimed).unwrap()["ephemeral"]["volumeClaimTemplate"];
+        assert_eq!(claim["spec"]["storageClassName"], "ssd");
+        assert_eq!(volume(&template(json!({"size": "10G"}), Component::Sentinel)), None);
+        assert_eq!(volume(&template(json!({"size": ""}), Component::Node)), None);
+
+        let unlimited = cluster(&json!({"size": "10G"}), &json!({}));
+        let error = member(&unlimited, Component::Node, &json!({}), None).unwrap_err();
+        assert!(error.to_string().contains("tier-dir needs a maxmemory"), "{error}");
+    }
 }

@@ -20,13 +20,14 @@ use crate::commands::{self, settings};
 use crate::connections::listen::{self, Listener};
 use crate::connections::worker;
 use crate::execution::command_table::CommandTable;
-use crate::execution::{defrag, expiry};
+use crate::execution::{defrag, expiry, tier};
 use crate::node::shutdown::ShutdownOptions;
 use crate::node::{Host, Node, NodeParams};
 use crate::persistence::{aof, dir_lock, encryption, loading, saves};
 use crate::platform::{clock, descriptors, machine, memory, threads};
 use crate::search;
 use crate::services::release_marker;
+use crate::services::tier::Tier;
 use crate::{VERSION, http, replication, timers};
 
 /// The time at startup during which connections wait in the backlog instead of getting `LOADING`.
@@ -69,6 +70,7 @@ pub fn run(
     })?;
     secrets.apply(&node);
     prepare(&node, &settings)?;
+    tier::start(&node)?;
     let pid_file = PidFile::write(&settings.pidfile)
         .with_context(|| format!("cannot write the pidfile {}", settings.pidfile))?;
     let threads = start_workers(&node, workers)?;
@@ -104,6 +106,7 @@ pub fn run(
     crate::regions::finish(&node);
     slotward_modules::loaded().into_iter().for_each(slotward_modules::Module::shut_down);
     node.network.listen_sockets.remove_unix();
+    node.tier().into_iter().for_each(Tier::remove_file);
     drop(pid_file);
     tracing::warn!("Slotward is now ready to exit, bye bye...");
     node.process.shutdown.leak_connections();

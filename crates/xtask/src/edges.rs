@@ -32,7 +32,8 @@ pub(crate) const CRATES: &[Crate] = &[
     pure("sketch", &["types"]),
     pure("suggest", &["types"]),
     pure("hnsw", &[]),
-    pure("keyspace", &["types", "hnsw", "json", "timeseries", "sketch", "suggest"]),
+    pure("tier", &["types"]),
+    pure("keyspace", &["types", "hnsw", "json", "timeseries", "sketch", "suggest", "tier"]),
     pure("rdb", &["types", "json", "timeseries", "sketch", "suggest", "keyspace"]),
     pure("search", &["types", "hnsw", "rdb"]),
     pure(
@@ -68,7 +69,7 @@ pub(crate) const CRATES: &[Crate] = &[
     impure("allocator", &[]),
     impure("uring", &[]),
     impure("system", &["persistence"]),
-    impure("encryption", &["persistence", "system"]),
+    impure("encryption", &["tier", "persistence", "system"]),
     impure(
         "modules",
         &["types", "resp", "config", "keyspace", "rdb", "commands", "allocator", "system"],
@@ -94,6 +95,7 @@ pub(crate) const CRATES: &[Crate] = &[
             "resp",
             "config",
             "json",
+            "tier",
             "keyspace",
             "search",
             "rdb",

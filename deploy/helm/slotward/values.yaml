@@ -49,6 +49,14 @@ storage:
   # If empty, the default StorageClass is used.
   className: ""
 
+# A volume for rarely used values (docs/operate/tiering.md). It needs a memory limit or maxmemory, and lasts as long as
+# its pod.
+tier:
+  # If empty, all values stay in memory.
+  size: ""
+  # A StorageClass of local SSDs. If empty, an emptyDir on the Kubernetes node's disk is used.
+  className: ""
+
 sentinels:
   count: 3
   settings: {}

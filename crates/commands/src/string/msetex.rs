@@ -7,7 +7,7 @@ use super::{EXPIRY_OPTIONS, KEY_VALUE, WRITE_OOM, string_command};
 use crate::active::Merge;
 use crate::arg::Arg;
 use crate::call::Call;
-use crate::command::{Arity, Command, Run};
+use crate::command::{Arity, Command, Run, ValueUse};
 use crate::effects::EventClass;
 use crate::error::CmdError;
 use crate::keys::{Access, BeginSearch, FindKeys, KeySpec};
@@ -46,6 +46,7 @@ pub(crate) const COMMANDS: &[Command] = &[Command {
         > MSETEX 2 {k}b 3\n(error) ERR wrong number of key-value pairs\n\
         > MSETEX 0 {k}b 3\n(error) ERR invalid numkeys value\n\
         > MSETEX 1 {k}b 3 NX XX\n(error) ERR syntax error\n",
+    value_use: ValueUse::Never,
     ..string_command("msetex", Arity::AtLeast(4), WRITE_OOM)
 }];
 

@@ -43,9 +43,17 @@ export function findings(cluster, shardName) {
   if (deaf.length) {
     add(deaf.length * 2 >= cluster.sentinels.length ? 'bad' : 'warn', `${plural(deaf.length, 'sentinel')} of ${cluster.sentinels.length} ${deaf.length === 1 ? 'is' : 'are'} unreachable.`, 'Failover requires a majority of sentinels. Restart those that are down.');
   }
-  const full = cluster.nodes.filter((node) => node.maxmemory && (node.memory ?? 0) > node.maxmemory * NEARLY_FULL);
+  const full = cluster.nodes.filter((node) => node.maxmemory && node.tierStatus !== 'ok' && (node.memory ?? 0) > node.maxmemory * NEARLY_FULL);
   if (full.length) {
     add('warn', `${named(full)} ${full.length === 1 ? 'has' : 'have'} nearly reached maxmemory.`, 'At the limit, writes are rejected or keys are evicted. Raise maxmemory, or move slots to another shard.');
+  }
+  const stalled = cluster.nodes.filter((node) => node.tierStatus === 'stalled');
+  if (stalled.length) {
+    add('bad', `${named(stalled)} cannot write to the tier.`, 'Writes are rejected at maxmemory. Check the disk of tier-dir.');
+  }
+  const fullTiers = cluster.nodes.filter((node) => node.tierLimit && (node.tierBytes ?? 0) > node.tierLimit * NEARLY_FULL);
+  if (fullTiers.length) {
+    add('warn', `${named(fullTiers)} ${fullTiers.length === 1 ? 'has' : 'have'} nearly filled the tier.`, 'At the limit, writes are rejected or keys are evicted. Raise tier-size, or move slots to another shard.');
   }
   return found.toSorted((left, right) => Number(right.level === 'bad') - Number(left.level === 'bad'));
 }

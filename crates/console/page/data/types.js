@@ -17,6 +17,9 @@
  * @property {boolean} reachable
  * @property {number?} [memory]
  * @property {number?} [maxmemory]
+ * @property {string?} [tierStatus]
+ * @property {number?} [tierBytes]
+ * @property {number?} [tierLimit]
  * @property {number?} [keys]
  * @property {number?} [opsPerSecond]
  * @property {number?} [clients]

@@ -73,7 +73,7 @@ function figures(cluster) {
   /** @param {(load: NodeLoad) => number} value @param {ClusterNode[]} [of] */
   const course = (value, of = cluster.nodes) => state.samples.slice(-90).map((sample) =>
     of.reduce((sum, node) => sum + (sample.nodes[node.id] ? value(sample.nodes[node.id]) : 0), 0));
-  /** @param {ClusterNode[]} nodes @param {'keys' | 'memory' | 'clients' | 'opsPerSecond'} name */
+  /** @param {ClusterNode[]} nodes @param {'keys' | 'memory' | 'tierBytes' | 'tierLimit' | 'clients' | 'opsPerSecond'} name */
   const sum = (nodes, name) => nodes.reduce((all, node) => all + (node[name] ?? 0), 0);
   const ops = course((load) => load.ops);
   const limit = cluster.nodes.reduce((all, node) => all + (node.maxmemory ?? 0), 0);
@@ -82,6 +82,8 @@ function figures(cluster) {
       <div><dt>Operations per second</dt><dd><b>${short(ops.at(-1) ?? sum(cluster.nodes, 'opsPerSecond'))}</b>${spark(ops)}</dd></div>
       <div><dt>Keys</dt><dd><b>${short(sum(masters, 'keys'))}</b><small>in ${plural(Math.max(1, cluster.shards.length), 'shard')}</small></dd></div>
       <div><dt>Memory</dt><dd><b>${size(sum(cluster.nodes, 'memory'))}</b>${limit ? html`<small>of ${size(limit)}</small>` : spark(course((load) => load.memory))}</dd></div>
+      ${sum(cluster.nodes, 'tierLimit') ? html`
+        <div><dt>On SSD</dt><dd><b>${size(sum(cluster.nodes, 'tierBytes'))}</b><small>of ${size(sum(cluster.nodes, 'tierLimit'))}</small></dd></div>` : nothing}
       <div><dt>Clients</dt><dd><b>${short(sum(cluster.nodes, 'clients'))}</b><small>on ${plural(cluster.nodes.length, 'node')}</small></dd></div>
     </dl>`;
 }

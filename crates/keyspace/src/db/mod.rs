@@ -6,6 +6,7 @@
 
 mod defrag;
 mod expiry;
+mod offload;
 mod read;
 mod sample;
 mod slot;
@@ -17,6 +18,7 @@ pub use sample::SampledKey;
 pub use undo::SavedKey;
 
 use bytes::Bytes;
+use slotward_tier::Location;
 use slotward_types::{Slot, UnixMillis};
 
 use crate::access::AccessClock;
@@ -92,6 +94,8 @@ struct ColdState {
     filtered_value: Option<Value>,
     /// See [`Db::share_request`].
     request: Option<(Bytes, usize)>,
+    /// The offloaded values that the last read has borrowed.
+    copies: Vec<(Location, Entry)>,
 }
 
 /// An operation's view of one database. Every access asserts that the key's slot is held.
@@ -362,5 +366,7 @@ impl Drop for Db<'_> {
 
 #[cfg(test)]
 mod memory_tests;
+#[cfg(test)]
+mod offload_tests;
 #[cfg(test)]
 mod tests;

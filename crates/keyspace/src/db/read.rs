@@ -4,6 +4,7 @@ use bytes::Bytes;
 use slotward_json::Document;
 use slotward_sketch::SketchType;
 use slotward_suggest::Suggestions;
+use slotward_tier::Record;
 use slotward_timeseries::Series;
 use slotward_types::{ModuleValue, UnixMillis};
 
@@ -84,8 +85,10 @@ impl Db<'_> {
         if self.policy != ExpiryPolicy::Hide || self.live_entry(key).is_none() {
             return false;
         }
-        let filtered_value =
-            self.stored_entry(key).and_then(|entry| entry.value().without_expired(self.now));
+        let filtered_value = self
+            .stored_entry(key)
+            .filter(|entry| !entry.is_offloaded())
+            .and_then(|entry| entry.value().without_expired(self.now));
         let is_filtered = filtered_value.is_some();
         if is_filtered || self.cold.is_some() {
             self.cold().filtered_value = filtered_value;
@@ -140,21 +143,37 @@ impl Db<'_> {
     #[inline]
     fn lookup_and_touch(&mut self, key: &Key<'_>) -> Option<EntryView<'_>> {
         let raw = self.lookup(key)?;
-        Some(self.touch_entry(raw))
+        Some(self.read_entry(key, raw))
     }
 
-    /// Records a read of an entry that was just looked up.
+    /// Records a read of an entry that was just looked up, and returns an entry with its value.
     #[inline]
-    fn touch_entry(&mut self, raw: u64) -> EntryView<'_> {
-        // SAFETY: the entry is live, and the borrow does not outlive `&mut self`.
+    fn read_entry(&mut self, key: &Key<'_>, raw: u64) -> EntryView<'_> {
+        let raw = self.begin_read(key, raw);
+        self.readable(raw)
+    }
+
+    /// Records a read of an entry's value. Returns the entry's address, which may have changed.
+    #[inline]
+    fn begin_read(&mut self, key: &Key<'_>, raw: u64) -> u64 {
+        // SAFETY: the entry is live; the view is not kept.
+        let is_offloaded = unsafe { <Entry as Thin>::view(raw) }.is_offloaded();
+        let raw = if is_offloaded { self.consider_promotion(key, raw) } else { raw };
+        self.touch_entry(raw);
+        raw
+    }
+
+    /// Records an access to an entry that was just looked up.
+    #[inline]
+    fn touch_entry(&mut self, raw: u64) {
+        // SAFETY: the entry is live; the view is not kept.
         let view = unsafe { <Entry as Thin>::view(raw) };
         Entry::touch(view, self.clock.after_read(view.access()));
-        view
     }
 
     /// Whether the key exists. Updates its LRU/LFU metadata.
     pub fn touch(&mut self, key: &Key<'_>) -> bool {
-        self.lookup_and_touch(key).is_some()
+        self.lookup(key).inspect(|raw| self.touch_entry(*raw)).is_some()
     }
 
     /// Whether the key exists. Does not update its LRU/LFU metadata.
@@ -165,7 +184,7 @@ impl Db<'_> {
     /// The key's type, if it exists. Does not touch it or count a hit or miss.
     pub fn kind(&mut self, key: &Key<'_>) -> Option<Kind> {
         self.live_key(key)?;
-        self.stored_entry(key).map(|view| view.value().kind())
+        self.stored_entry(key).map(EntryView::kind)
     }
 
     /// The value of the key, whatever its type.
@@ -175,33 +194,33 @@ impl Db<'_> {
             return self.filtered_value();
         }
         let raw = self.without_hiding(|db| db.lookup(key))?;
-        Some(self.touch_entry(raw).value())
+        Some(self.read_entry(key, raw).value())
     }
 
     /// The key's value, of any type. Does not touch the key.
     pub fn peek(&mut self, key: &Key<'_>) -> Option<ValueRef<'_>> {
         let is_filtered = self.prepare_filtered_value(key);
-        self.without_hiding(|db| db.lookup(key))?;
+        let raw = self.without_hiding(|db| db.lookup(key))?;
         if is_filtered {
             return self.filtered_value();
         }
-        self.stored_entry(key).map(EntryView::value)
+        Some(self.readable(raw).value())
     }
 
     /// Returns the values of several keys. Duplicate keys are allowed. The caller hides
     /// expired members: see [`Db::hidden_before`].
     pub fn values(&mut self, keys: &[Key<'_>]) -> Vec<Option<ValueRef<'_>>> {
-        // Remove expired keys first: nothing may change while values are borrowed.
-        let is_live: Vec<bool> =
-            keys.iter().map(|key| self.lookup_and_touch(key).is_some()).collect();
-        let pairs = keys.iter().zip(is_live);
-        pairs
-            .map(
-                |(key, is_live)| {
-                    if is_live { self.stored_entry(key).map(EntryView::value) } else { None }
-                },
-            )
-            .collect()
+        // Remove expired keys and promote values first: nothing may change while values are borrowed.
+        let is_live: Vec<bool> = keys
+            .iter()
+            .map(|key| self.lookup(key).map(|raw| self.begin_read(key, raw)).is_some())
+            .collect();
+        let raws: Vec<Option<u64>> = keys
+            .iter()
+            .zip(is_live)
+            .map(|(key, is_live)| self.find_mut(key).filter(|_| is_live).map(|found| found.raw()))
+            .collect();
+        self.values_of(&raws)
     }
 
     /// The string at the key.
@@ -222,14 +241,26 @@ impl Db<'_> {
         self.stored_entry(key)?.holder().shared()
     }
 
-    /// The memory that the key uses, even if it has expired. Records no access.
+    /// The size of the key in memory and in the tier, even if it has expired. Records no access.
     pub fn stored_bytes(&self, key: &Key<'_>) -> usize {
-        self.stored_entry(key).map_or(0, EntryView::memory)
+        let bytes = |entry: EntryView<'_>| entry.memory() + entry.record().map_or(0, Record::bytes);
+        self.stored_entry(key).map_or(0, bytes)
+    }
+
+    /// The length of the key's string, even if it has expired; a little more if it is offloaded.
+    /// Records no access.
+    pub fn approximate_string_len(&self, key: &Key<'_>) -> usize {
+        let Some(entry) = self.stored_entry(key).filter(|entry| entry.kind() == Kind::String)
+        else {
+            return 0;
+        };
+        entry.record().map_or_else(|| entry.value().content_bytes(), Record::bytes)
     }
 
     /// The key's string, even if it has expired. Records no access.
-    pub fn stored_string(&self, key: &Key<'_>) -> Option<Str<'_>> {
-        match self.stored_entry(key)?.value() {
+    pub fn stored_string(&mut self, key: &Key<'_>) -> Option<Str<'_>> {
+        let raw = self.find_mut(key)?.raw();
+        match self.readable(raw).value() {
             ValueRef::String(string) => Some(string),
             _ => None,
         }
@@ -301,7 +332,7 @@ impl Db<'_> {
         // Leaving members out of each rank costs as much as removing them once.
         let Some(raw) = self.without_hiding(|db| db.lookup(key)) else { return Ok(None) };
         let hidden_before = self.hidden_before();
-        let stored = collection_ref(self.touch_entry(raw)).ok_or(WrongType)?;
+        let stored = collection_ref(self.read_entry(key, raw)).ok_or(WrongType)?;
         Ok(Some(View::new(stored, hidden_before)))
     }
 
@@ -397,7 +428,8 @@ impl Db<'_> {
     pub fn object_info(&mut self, key: &Key<'_>) -> Option<ObjectInfo> {
         self.live_entry(key)?;
         let view = self.stored_entry(key)?;
-        let serialized_bytes = view.value().content_bytes();
+        let serialized_bytes =
+            view.record().map_or_else(|| view.value().content_bytes(), Record::bytes);
         Some(ObjectInfo {
             encoding: view.encoding(),
             memory_bytes: view.memory(),

@@ -7,12 +7,14 @@ use crate::access::AccessClock;
 use crate::entry::{Entry, EntryView, VOLATILE};
 use crate::sampler::KeyHandle;
 use crate::table::{Thin, bucket_of};
+use crate::tiering::{self, SizeRange};
+use crate::value::Kind;
 
 /// Maximum number of buckets searched for eligible keys in one slot.
 const BUCKETS_MAX: usize = 128;
 
 /// A sampled key.
-#[derive(Debug, Clone, Copy)]
+#[derive(Clone, Copy)]
 pub struct SampledKey<'a> {
     /// The key.
     pub key: &'a [u8],
@@ -22,6 +24,7 @@ pub struct SampledKey<'a> {
     pub lfu_count: u8,
     /// The expiry time, if any.
     pub expires_at: Option<UnixMillis>,
+    entry: EntryView<'a>,
 }
 
 impl<'a> SampledKey<'a> {
@@ -32,7 +35,28 @@ impl<'a> SampledKey<'a> {
             idle_seconds: clock.idle_seconds(entry.access()),
             lfu_count: clock.count(entry.access()),
             expires_at: entry.expires_at(),
+            entry,
         }
+    }
+
+    /// Whether its value may move to the tier.
+    pub fn can_offload(&self, sizes: SizeRange, now: UnixMillis) -> bool {
+        tiering::eligible_form(self.entry, sizes, now).is_some()
+    }
+
+    /// Whether its value is in the tier.
+    pub fn is_offloaded(&self) -> bool {
+        self.entry.is_offloaded()
+    }
+
+    /// The memory of the key and its value.
+    pub fn memory(&self) -> usize {
+        self.entry.memory()
+    }
+
+    /// Its value's type.
+    pub fn kind(&self) -> Kind {
+        self.entry.kind()
     }
 }
 

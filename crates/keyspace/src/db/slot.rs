@@ -1,5 +1,6 @@
 //! Per-slot operations: scans and random keys.
 
+use slotward_tier::Record;
 use slotward_types::Slot;
 
 use super::{Db, ExpiryPolicy};
@@ -7,7 +8,7 @@ use crate::{DbIndex, Key};
 
 use crate::entry::EntryView;
 use crate::table::{bucket_of, mix};
-use crate::value::EntryRef;
+use crate::value::{EntryRef, KeyRef};
 
 impl Db<'_> {
     /// Number of this database's keys in the slot, including expired ones.
@@ -25,12 +26,13 @@ impl Db<'_> {
         self.table_at(self.index, slot).map_or(0, |table| table.heap_bytes())
     }
 
-    /// A key of any database, even if it has expired. Records no access.
+    /// A key of any database, even if it has expired. Records no access. Its value must be
+    /// [loaded](Db::load).
     pub fn stored_in(&self, db: DbIndex, key: &Key<'_>) -> Option<EntryRef<'_>> {
         self.table_at(db, key.slot)?.find(key.hash, key.bytes).map(EntryView::entry_ref)
     }
 
-    /// Visits the slot's keys in all databases, including expired ones.
+    /// Visits the slot's keys in all databases, including expired ones. No value may be offloaded.
     pub fn for_each_stored(&self, slot: Slot, visit: &mut dyn FnMut(DbIndex, EntryRef<'_>)) {
         self.assert_held(slot);
         for db in self.keyspace.slots.databases_in(slot) {
@@ -48,25 +50,50 @@ impl Db<'_> {
     /// Visits the bucket at `cursor` (0 to start) and returns the next cursor, or 0 when done.
     /// Entries present throughout a scan are visited at least once, even if the table resizes.
     /// Expired keys are skipped but not removed.
+    pub fn scan_keys(&mut self, slot: Slot, cursor: u64, visit: &mut dyn FnMut(KeyRef<'_>)) -> u64 {
+        self.end_borrow();
+        self.scan_entries(slot, cursor, |entry| visit(entry.key_ref()))
+    }
+
+    /// Like [`Db::scan_keys`], with the values. Blocks on those that are offloaded.
     pub fn scan_slot(
         &mut self,
         slot: Slot,
         cursor: u64,
         visit: &mut dyn FnMut(EntryRef<'_>),
     ) -> u64 {
+        self.scan_slot_if(slot, cursor, &|_| true, visit)
+    }
+
+    /// Like [`Db::scan_slot`], for only the keys that `filter` accepts.
+    pub fn scan_slot_if(
+        &mut self,
+        slot: Slot,
+        cursor: u64,
+        filter: &dyn Fn(KeyRef<'_>) -> bool,
+        visit: &mut dyn FnMut(EntryRef<'_>),
+    ) -> u64 {
         self.end_borrow();
+        self.scan_entries(slot, cursor, |entry| match entry.record() {
+            _ if !filter(entry.key_ref()) => {}
+            Some(record) => visit(entry.with_loaded(self.read_record(record)).view().entry_ref()),
+            None => visit(entry.entry_ref()),
+        })
+    }
+
+    fn scan_entries(&self, slot: Slot, cursor: u64, mut visit: impl FnMut(EntryView<'_>)) -> u64 {
         let Some(table) = self.table_at(self.index, slot) else { return 0 };
         if let Some(next) = (table.buckets() > 1).then(|| table.scan_next(cursor)) {
             table.prefetch_entries(bucket_of(table.buckets(), next));
         }
         table.scan(cursor, |entry| {
             if self.is_visible(entry) {
-                visit(entry.entry_ref());
+                visit(entry);
             }
         })
     }
 
-    /// Sums the memory of about `budget` entries from `cursor` (0 to start). Returns the bytes and
+    /// Sums the size, in memory and in the tier, of about `budget` entries from `cursor` (0 to start). Returns the bytes and
     /// the next cursor, which is 0 when done.
     pub fn measure_slot(&mut self, slot: Slot, mut cursor: u64, budget: usize) -> (usize, u64) {
         self.end_borrow();
@@ -75,7 +102,7 @@ impl Db<'_> {
         let mut scanned = 0;
         loop {
             cursor = table.scan(cursor, |entry| {
-                bytes += entry.memory();
+                bytes += entry.memory() + entry.record().map_or(0, Record::bytes);
                 scanned += 1;
             });
             if cursor == 0 || scanned >= budget {
@@ -111,13 +138,13 @@ impl Db<'_> {
         }
     }
 
-    /// Returns an entry selected by `random`, or `None` if the slot has no visible keys.
-    pub fn random_in_slot(&mut self, slot: Slot, random: u64) -> Option<EntryRef<'_>> {
+    /// Returns a key selected by `random`, or `None` if the slot has no visible keys.
+    pub fn random_in_slot(&mut self, slot: Slot, random: u64) -> Option<KeyRef<'_>> {
         /// Random samples to try before a linear scan, which only a mostly expired slot needs.
         const SAMPLES_MAX: u64 = 32;
         self.end_borrow();
         let table = self.table_at(self.index, slot)?;
         let samples = (0..SAMPLES_MAX).filter_map(|draw| table.random(mix(random ^ mix(draw))));
-        samples.chain(table.iter()).find(|entry| self.is_visible(*entry)).map(EntryView::entry_ref)
+        samples.chain(table.iter()).find(|entry| self.is_visible(*entry)).map(EntryView::key_ref)
     }
 }

@@ -30,6 +30,11 @@ impl Db<'_> {
     /// series, which other keys may refer to, or a module's value.
     pub fn save(&self, key: &Key<'_>, bytes_max: usize) -> Option<SavedKey> {
         let Some(entry) = self.stored_entry(key) else { return Some(SavedKey(None)) };
+        let loaded = match entry.record() {
+            Some(record) if record.bytes() > bytes_max => return None,
+            record => record.map(|record| entry.with_loaded(self.read_record(record))),
+        };
+        let entry = loaded.as_ref().map_or(entry, Entry::view);
         let value = entry.value();
         if matches!(value, ValueRef::Series(_) | ValueRef::Module(_))
             || value.content_bytes() > bytes_max

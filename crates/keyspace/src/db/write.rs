@@ -23,6 +23,7 @@ use crate::keyspace::DbIndex;
 use crate::listen::DbEvent;
 use crate::snapshot;
 use crate::table::{Bucket, OccupiedEntry, Table, Thin};
+use crate::tiering::Form;
 use crate::value::{Kind, Str, Value, ValueRef, WrongType, parse_int};
 
 /// Values with at least this many elements are freed lazily, via
@@ -87,7 +88,11 @@ impl<'a> Db<'a> {
     pub fn has_encoding_override(&mut self, key: &Key<'_>) -> bool {
         self.live_key(key).is_some_and(|raw| {
             // SAFETY: the entry is live; the view is not kept.
-            unsafe { <Entry as Thin>::view(raw) }.holder().has_encoding_override()
+            let entry: EntryView<'_> = unsafe { <Entry as Thin>::view(raw) };
+            match entry.record() {
+                Some(record) => Form::of_record(record).has_encoding_override,
+                None => entry.holder().has_encoding_override(),
+            }
         })
     }
 
@@ -115,6 +120,7 @@ impl<'a> Db<'a> {
             self.set_integer(key, new, SetExpiry::Keep);
             return Ok(new);
         };
+        let raw = self.resident(key, raw);
         // SAFETY: the entry is live; the view is not used past the change.
         let view: EntryView<'_> = unsafe { <Entry as Thin>::view(raw) };
         let ValueRef::String(old) = view.value() else { return Err(WrongType.into()) };
@@ -146,6 +152,7 @@ impl<'a> Db<'a> {
             self.add(key, Payload::Edited(bytes), None);
             return Ok(result);
         };
+        let raw = self.resident(key, raw);
         // SAFETY: the entry is live; the view is not used past the change.
         if !unsafe { <Entry as Thin>::view(raw) }.holder().is_string() {
             return Err(WrongType);
@@ -192,7 +199,8 @@ impl<'a> Db<'a> {
 
     /// Removes the key and returns its value and expiry time.
     pub fn take(&mut self, key: &Key<'_>) -> Option<(Value, Option<UnixMillis>)> {
-        self.live_key(key)?;
+        let raw = self.live_key(key)?;
+        self.resident(key, raw);
         self.take_entry(self.index, key).map(Entry::into_value)
     }
 
@@ -267,7 +275,7 @@ impl<'a> Db<'a> {
         raw: u64,
     ) -> Option<(Kind, &mut dyn Expiring)> {
         // SAFETY: the entry is live; the view is not kept.
-        let kind = unsafe { <Entry as Thin>::view(raw) }.value().kind();
+        let kind = unsafe { <Entry as Thin>::view(raw) }.kind();
         let collection: &mut dyn Expiring = match kind {
             Kind::Hash => self.collection_mut_raw::<Hash>(key, raw).ok()?,
             Kind::Set => self.collection_mut_raw::<Set>(key, raw).ok()?,
@@ -421,7 +429,7 @@ impl<'a> Db<'a> {
     /// Removes the key if it holds an empty collection. Returns whether the key was removed.
     pub fn remove_if_empty(&mut self, key: &Key<'_>) -> bool {
         self.end_borrow();
-        let Some(occupied) = self.find_mut(key) else {
+        let Some(occupied) = self.find_mut(key).filter(|found| !found.view().is_offloaded()) else {
             return false;
         };
         let empty = match occupied.view().value() {
@@ -464,6 +472,7 @@ impl<'a> Db<'a> {
         key: &Key<'_>,
         raw: u64,
     ) -> Result<&mut C, WrongType> {
+        let raw = self.resident(key, raw);
         // SAFETY: the entry is live; the view is not kept.
         let is_lent = unsafe { <Entry as Thin>::view(raw) }.is_lent();
         let is_shared = is_lent || self.keyspace.snapshots.newest() != 0;
@@ -649,7 +658,7 @@ impl<'a> Db<'a> {
         payload: Payload<'_>,
         expiry: SetExpiry,
     ) {
-        let old_kind = occupied.view().value().kind();
+        let old_kind = occupied.view().kind();
         self.overwrite(key, occupied, payload, expiry);
         self.record_event(DbEvent::Overwritten, key);
         if self.kind(key) != Some(old_kind) {
@@ -757,6 +766,9 @@ impl<'a> Db<'a> {
     pub(super) fn discard(&self, entry: Entry) {
         if entry.view().is_borrowed() {
             return note_retained();
+        }
+        if entry.view().is_offloaded() {
+            return;
         }
         let free_effort = match entry.view().value() {
             ValueRef::String(Str::Int(_) | Str::Bytes(_)) => return,

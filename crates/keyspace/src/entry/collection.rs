@@ -7,10 +7,10 @@ use slotward_sketch::{Sketch, SketchType};
 use slotward_timeseries::Series;
 
 use super::{
-    ARRAY, Entry, EntryView, HASH, JSON, LIST, Payload, SERIES, SET, SKETCH, STREAM, VECTOR_SET,
-    ZSET, payload_offset,
+    ARRAY, Entry, EntryView, HASH, JSON, LIST, Payload, SERIES, SET, SKETCH, STREAM, ZSET,
+    payload_offset,
 };
-use crate::collections::{Array, Hash, List, Set, SortedSet, Stream, VectorSet};
+use crate::collections::{Array, Hash, List, Set, SortedSet, Stream};
 
 /// A collection type that can be stored in an entry and accessed in place.
 pub(crate) trait Collection: Sized {
@@ -81,23 +81,6 @@ impl Collection for Stream {
 
     fn empty() -> Self {
         Stream::new()
-    }
-}
-
-impl Collection for VectorSet {
-    const CODE: u8 = VECTOR_SET;
-
-    fn payload(self) -> Payload<'static> {
-        Payload::VectorSet(Box::new(self))
-    }
-
-    unsafe fn downcast(payload: NonNull<u8>) -> Option<NonNull<Self>> {
-        // SAFETY: the payload is a box, and a box is a pointer that is never null.
-        Some(unsafe { payload.cast::<NonNull<Self>>().read() })
-    }
-
-    fn empty() -> Self {
-        unreachable!("a vector set cannot be created without a shape")
     }
 }
 

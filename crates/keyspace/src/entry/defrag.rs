@@ -8,10 +8,10 @@ use slotward_timeseries::Series;
 use slotward_types::{Defrag, Relocate};
 
 use super::{
-    ARRAY, BUFFER, Entry, HASH, JSON, LIST, OTHER, Other, SERIES, SET, SKETCH, STREAM, VECTOR_SET,
-    ZSET, payload_offset,
+    ARRAY, BUFFER, Entry, HASH, JSON, LIST, OTHER, Other, SERIES, SET, SKETCH, STREAM, ZSET,
+    payload_offset,
 };
-use crate::collections::{Array, DefragStep, Hash, List, Set, SortedSet, Stream, VectorSet};
+use crate::collections::{Array, DefragStep, Hash, List, Set, SortedSet, Stream};
 
 /// Values that are built from standard collections are moved by cloning, up to this size.
 const CLONED_BYTES_MAX: usize = 32 << 10;
@@ -57,19 +57,21 @@ impl Entry {
                     reclone(array, defrag, should_clone);
                     return array.defragment(step, defrag);
                 }
-                VECTOR_SET => {
-                    let set = &mut *view.at::<Box<VectorSet>>(offset);
-                    reclone(set, defrag, should_clone);
-                    return set.defragment(step, defrag);
-                }
                 SKETCH => {
                     let sketch = &mut *view.at::<Box<Sketch>>(offset);
                     reclone(sketch, defrag, should_clone);
                     sketch.defragment(defrag);
                 }
                 SERIES => reclone::<Box<Series>>(&mut *view.at(offset), defrag, should_clone),
-                // Cloning a module's value leaves the module's own memory in place.
-                OTHER => reclone::<Box<Other>>(&mut *view.at(offset), defrag, should_clone),
+                OTHER => {
+                    let other = &mut *view.at::<Box<Other>>(offset);
+                    // Cloning a module's value leaves the module's own memory in place.
+                    reclone(other, defrag, should_clone);
+                    if let Other::VectorSet(set) = &mut **other {
+                        set.relocate(defrag);
+                        return set.defragment(step, defrag);
+                    }
+                }
                 _ => {}
             }
         }

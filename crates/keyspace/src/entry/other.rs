@@ -6,12 +6,14 @@ use slotward_suggest::Suggestions;
 use slotward_types::ModuleValue;
 
 use super::{Collection, Foreign, OTHER, Payload};
+use crate::collections::VectorSet;
 use crate::value::{Value, ValueRef};
 
 #[derive(Clone)]
 pub(crate) enum Other {
     Suggestions(Suggestions),
     Module(ModuleValue),
+    VectorSet(Box<VectorSet>),
 }
 
 impl Other {
@@ -19,6 +21,7 @@ impl Other {
         match self {
             Other::Suggestions(suggestions) => ValueRef::Suggestions(suggestions),
             Other::Module(value) => ValueRef::Module(value),
+            Other::VectorSet(set) => ValueRef::VectorSet(set),
         }
     }
 
@@ -26,6 +29,7 @@ impl Other {
         match self {
             Other::Suggestions(suggestions) => Value::Suggestions(Box::new(suggestions)),
             Other::Module(value) => Value::Module(value),
+            Other::VectorSet(set) => Value::VectorSet(set),
         }
     }
 }
@@ -64,3 +68,31 @@ macro_rules! variant {
 }
 variant!(Suggestions, Suggestions);
 variant!(ModuleValue, Module);
+
+impl Collection for VectorSet {
+    const CODE: u8 = OTHER;
+
+    fn payload(self) -> Payload<'static> {
+        Payload::Other(Box::new(Other::VectorSet(Box::new(self))))
+    }
+
+    unsafe fn downcast(payload: NonNull<u8>) -> Option<NonNull<Self>> {
+        // SAFETY: the payload is a `Box<Other>`, with no other active reference.
+        match unsafe { payload.cast::<NonNull<Other>>().read().as_mut() } {
+            Other::VectorSet(set) => Some(NonNull::from(&mut **set)),
+            _ => None,
+        }
+    }
+
+    unsafe fn downcast_ref(payload: NonNull<u8>) -> Option<NonNull<Self>> {
+        // SAFETY: the payload is a `Box<Other>`.
+        match unsafe { payload.cast::<NonNull<Other>>().read().as_ref() } {
+            Other::VectorSet(set) => Some(NonNull::from(&**set)),
+            _ => None,
+        }
+    }
+
+    fn empty() -> Self {
+        unreachable!("a vector set cannot be created without a shape")
+    }
+}

@@ -4,8 +4,9 @@ use std::alloc::Layout;
 
 use bytes::Bytes;
 use slotward_json::Document;
+use slotward_tier::Record;
 
-use super::{ARRAY, BUFFER, INLINE, JSON, SHARED};
+use super::{ARRAY, BUFFER, INLINE, JSON, OFFLOADED, SHARED};
 use crate::collections::Array;
 
 pub(super) const SHAPE_KIND: u8 = 0b1111;
@@ -82,6 +83,7 @@ pub(super) fn key_offset(shape: u8) -> usize {
                 SHARED => size_of::<Bytes>(),
                 ARRAY => size_of::<Array>(),
                 JSON => size_of::<Document>(),
+                OFFLOADED => size_of::<Record>(),
                 _ => 8,
             };
             offsets[shape] = (payload_offset(shape as u8) + payload) as u8;

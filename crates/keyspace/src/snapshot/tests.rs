@@ -21,6 +21,10 @@ type Contents = BTreeMap<(DbIndex, Vec<u8>), (u64, Option<UnixMillis>)>;
 struct CollectingSink(Mutex<Contents>);
 
 impl SnapshotSink for CollectingSink {
+    fn offloaded(&self, _: DbIndex, _: OffloadedEntry<'_>) {
+        unreachable!("the keyspace has no tier");
+    }
+
     fn group(&self, db: DbIndex, entries: &mut dyn Iterator<Item = EntryRef<'_>>) {
         for entry in entries {
             let number = match entry.value {
@@ -358,6 +362,8 @@ struct ContendingSink {
 }
 
 impl SnapshotSink for ContendingSink {
+    fn offloaded(&self, _: DbIndex, _: OffloadedEntry<'_>) {}
+
     fn group(&self, _db: DbIndex, entries: &mut dyn Iterator<Item = EntryRef<'_>>) {
         self.buckets.fetch_add(1, Ordering::Relaxed);
         self.entries.fetch_add(entries.count(), Ordering::Relaxed);

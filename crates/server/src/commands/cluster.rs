@@ -599,7 +599,7 @@ fn getkeysinslot<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
                 let mut keys: Vec<Vec<u8>> = Vec::new();
                 let mut cursor = 0;
                 while keys.len() < max {
-                    cursor = view.scan_slot(slot, cursor, &mut |entry| {
+                    cursor = view.scan_keys(slot, cursor, &mut |entry| {
                         if keys.len() < max {
                             keys.push(entry.key.to_vec());
                         }

@@ -91,7 +91,7 @@ pub(super) fn delete_slot(call: &mut NodeCall<'_>, db: DbIndex, slot: Slot) -> C
     let mut names = Vec::new();
     let mut cursor = 0;
     loop {
-        cursor = view.scan_slot(slot, cursor, &mut |entry| names.push(entry.key.to_vec()));
+        cursor = view.scan_keys(slot, cursor, &mut |entry| names.push(entry.key.to_vec()));
         call.effects.add_changes(
             names.drain(..).filter(|name| view.remove(&keyspace.key(name))).count() as u64,
         );

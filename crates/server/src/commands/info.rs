@@ -23,6 +23,7 @@ use crate::services::clients::ClientTotals;
 use crate::services::pause::Paused;
 use crate::services::pubsub::Scope;
 use crate::services::stats::{SlowTotals, Totals};
+use crate::services::tier::TierStatus;
 use crate::services::ttl_sample::TtlSample;
 use crate::{REDIS_VERSION, VERSION, platform::clock};
 
@@ -161,6 +162,7 @@ const SECTIONS: &[Section] = &[
             );
         }),
     },
+    Section { name: "tier", title: "Tier", by_default: true, body: Body::Lines(tier) },
     Section { name: "cpu", title: "CPU", by_default: true, body: Body::Lines(cpu) },
     Section {
         name: "modules",
@@ -211,6 +213,32 @@ const SECTIONS: &[Section] = &[
         body: Body::Lines(metrics_fields),
     },
 ];
+
+fn tier(info: &InfoSnapshot<'_>, out: &mut String) {
+    let Some(tier) = info.node.tier() else { return out.push_str("tier_enabled:0\r\n") };
+    let usage = tier.store.usage();
+    let _infallible = write!(out, "tier_enabled:1\r\ntier_status:{}\r\n", tier.status().name());
+    for (name, value) in [
+        ("can_offload", (tier.status() == TierStatus::Working).into()),
+        ("keys", usage.records),
+        ("data_bytes", usage.live_bytes),
+        ("disk_bytes", usage.allocated_bytes),
+        ("size_bytes", usage.capacity_bytes),
+        ("usable_bytes", info.node.tier_usable_bytes()),
+        ("queued_bytes", tier.store.queued_bytes()),
+        ("direct_io", tier.is_direct().into()),
+        ("reads", usage.reads),
+        ("blocking_reads", usage.blocking_reads),
+        ("read_bytes", usage.read_bytes),
+        ("written_bytes", usage.written_bytes),
+        ("offloaded_bytes", usage.offloaded_bytes),
+        ("compacted_bytes", usage.compacted_bytes),
+        ("load_waits", tier.load_waits.load(Ordering::Relaxed)),
+        ("write_waits", tier.room_waits.load(Ordering::Relaxed)),
+    ] {
+        let _infallible = write!(out, "tier_{name}:{value}\r\n");
+    }
+}
 
 /// Also included in `INFO modules`.
 const SEARCH: &str = "search";

@@ -143,7 +143,7 @@ fn keys<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
             call.in_slot(slot, db, |view, call| {
                 let mut cursor = 0;
                 loop {
-                    cursor = view.scan_slot(slot, cursor, &mut |entry| {
+                    cursor = view.scan_keys(slot, cursor, &mut |entry| {
                         if glob_match(pattern, entry.key) {
                             call.reply.bulk(entry.key);
                             count += 1;
@@ -235,7 +235,7 @@ async fn first_live_key(call: &mut NodeCall<'_>) -> Option<Vec<u8>> {
             call.in_slot(slot, db, |view, _| {
                 for _ in 0..BUCKETS_PER_LOCK {
                     cursor =
-                        view.scan_slot(slot, cursor, &mut |entry| found = Some(entry.key.to_vec()));
+                        view.scan_keys(slot, cursor, &mut |entry| found = Some(entry.key.to_vec()));
                     if cursor == 0 || found.is_some() {
                         break;
                     }

@@ -149,9 +149,9 @@ pub(super) async fn scan_slot(
         }
         let mut position = position;
         loop {
-            position = view.scan_slot(slot, position, &mut |entry| {
+            position = view.scan_keys(slot, position, &mut |entry| {
                 found.keys_visited += 1;
-                let is_kind = |kind: &String| kind.eq_ignore_ascii_case(entry.value.type_name());
+                let is_kind = |kind: &String| kind.eq_ignore_ascii_case(entry.kind.name());
                 let is_match =
                     scan.pattern.as_ref().is_none_or(|pattern| glob_match(pattern, entry.key))
                         && scan.type_name.as_ref().is_none_or(is_kind);

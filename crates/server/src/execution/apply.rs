@@ -15,6 +15,7 @@ use slotward_commands::{
 };
 use slotward_keyspace::{Db, DbIndex, ExpiryPolicy, Key, Keyspace, Locked};
 use slotward_resp::Args;
+use slotward_tier::Prefetch;
 use slotward_types::{Slot, UnixMillis, slot_of};
 use smallvec::SmallVec;
 
@@ -24,6 +25,7 @@ use crate::execution::conn::Conn;
 use crate::execution::loans;
 use crate::execution::locking::{self, ExclusiveGuard};
 use crate::execution::script::module::{ModuleReplay, needs_exclusive};
+use crate::execution::tier;
 use crate::execution::transaction::follows_cross_slot_rules;
 use crate::execution::worker::{PooledScratch, Worker};
 use crate::node::Node;
@@ -195,6 +197,19 @@ fn only_key<'a>(node: &Node, argv: Args<'a>) -> Option<Key<'a>> {
     SingleKeyCommand::of(node, DbIndex(0), argv).map(|command| command.key)
 }
 
+/// See [`tier::prepare_to_apply`]. Does nothing without a tier.
+#[inline]
+async fn prepare_tier<'a>(
+    worker: &Worker,
+    commands: impl Iterator<Item = (CommandId, DbIndex, Args<'a>)>,
+    bytes_max: usize,
+) -> Vec<Prefetch> {
+    match worker.node.tier() {
+        Some(tier) => Box::pin(tier::prepare_to_apply(worker, tier, commands, bytes_max)).await,
+        None => Vec::new(),
+    }
+}
+
 /// The locks that a unit of commands needs.
 struct LockRequirements {
     slots: Vec<Slot>,
@@ -253,6 +268,9 @@ impl<'w> Applier<'w> {
             if worker.node.keyspace.has_snapshots() {
                 self.wait_for_loans(batch, unit).await;
             }
+            let commands =
+                batch.commands(unit).map(|command| (command.id, command.db, command.argv));
+            let _values = prepare_tier(worker, commands, usize::MAX).await;
             let mut locked = match locking::try_lock(&worker.node, batch.slots(unit)) {
                 Some(locked) => locked,
                 None => {
@@ -315,6 +333,8 @@ impl<'w> Applier<'w> {
         commands: &[SingleKeyCommand<'_>],
         after: impl FnOnce(),
     ) {
+        let calls = commands.iter().map(|command| (command.id, command.db, command.argv));
+        let _values = prepare_tier(self.worker, calls, usize::MAX).await;
         let (_barrier, guard) = self.worker.lock(commands[0].key.slot).await;
         let mut locked = Locked::from(guard);
         self.run_in_slot(commands, &mut locked);
@@ -353,6 +373,12 @@ impl<'w> Applier<'w> {
         admit: impl Fn() -> bool,
         after: impl FnOnce(bool),
     ) -> bool {
+        let table = &self.worker.node.commands;
+        let calls = commands.iter().filter_map(|(db, argv)| match table.find_logged(*argv) {
+            CommandLookup::Command(id) => Some((id, *db, *argv)),
+            _ => None,
+        });
+        let _values = prepare_tier(self.worker, calls, usize::MAX).await;
         if let [(db, argv)] = commands
             && let Some(command) = SingleKeyCommand::of(&self.worker.node, *db, *argv)
             && !command.may_need_more_slots(&self.worker.node)

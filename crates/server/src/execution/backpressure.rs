@@ -30,7 +30,7 @@ pub(crate) struct Throttle {
     bytes_in: u64,
 }
 
-fn is_above_target(node: &Node, maxmemory: u64) -> bool {
+pub(super) fn is_above_target(node: &Node, maxmemory: u64) -> bool {
     let target = node.memory_target(maxmemory);
     node.memory_counted() > target + target / SLACK_DIVISOR
 }

@@ -111,6 +111,7 @@ impl<'b> Batch<'b> {
                 }
                 false => self.execute_group(stream, buffer).await?,
             };
+            self.conn.loads = None;
             if std::mem::take(&mut self.conn.has_published) {
                 Box::pin(self.worker.node.pubsub.wait_for_capacity()).await;
             }

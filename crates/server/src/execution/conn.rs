@@ -25,6 +25,7 @@ use crate::execution::pending_effects::PendingEffects;
 use crate::execution::pending_replies::{PendingReplies, PendingReplyCount};
 use crate::execution::script::{self, RunningScript};
 use crate::execution::speculation::Speculation;
+use crate::execution::tier::Loads;
 use crate::execution::transaction::Transaction;
 use crate::execution::watched::WatchedKeys;
 use crate::execution::worker::Worker;
@@ -167,6 +168,8 @@ pub(crate) struct Conn {
     pub(crate) no_touch: bool,
     /// Backpressure under `maxmemory`.
     pub(crate) throttle: Throttle,
+    /// The offloaded values that the current commands need.
+    pub(crate) loads: Option<Box<Loads>>,
     /// The time that the connection's batches take.
     pub(crate) load: ConnectionLoad,
     /// The buffer of the large request being executed, and its capacity.
@@ -271,6 +274,7 @@ impl Conn {
             has_published: false,
             no_touch: false,
             throttle: Throttle::default(),
+            loads: None,
             load: ConnectionLoad::default(),
             large_request: None,
             output_buffer: None,

@@ -190,6 +190,11 @@ impl ExecutionContext<'_> {
                 return Flow::Wait(Wait::Snapshot(loan));
             }
         }
+        if self.node.tier().is_some()
+            && let Some(flow) = self.check_data_values(data, locked)
+        {
+            return flow;
+        }
         let start = self.reply.len();
         let outcome = self.call_and_propagate(data, locked);
         if outcome.is_ok()
@@ -291,6 +296,9 @@ impl ExecutionContext<'_> {
             self.propagate(data.slot, data.argv, expired);
         }
         self.record_log_dependency(data);
+        if self.node.tier().is_some() && admission.live.settings.tier_offload_all {
+            self.offload_keys(data, locked);
+        }
         outcome
     }
 

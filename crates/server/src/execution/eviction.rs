@@ -28,6 +28,7 @@ use crate::platform::clock;
 use crate::platform::working_memory::WorkingMemory;
 use crate::services::eviction::{Candidate, POOL_SIZE, Policy, time_limit};
 use crate::services::observe::BackgroundBurst;
+use crate::services::tier::TierStatus;
 
 /// Consecutive failed attempts after which eviction is retried later. Other workers may have
 /// evicted every candidate in the pool, so this is well above its size.
@@ -88,6 +89,9 @@ pub(crate) fn enforce_maxmemory(worker: &Worker, live: &LiveSettings) -> MemoryS
     if live.maxmemory == 0 || node.measure_memory() <= live.maxmemory {
         return MemoryStatus::Available;
     }
+    if let Some(status) = status_by_tier(node) {
+        return status;
+    }
     if !node.may_delete_keys() {
         // While deletions are not allowed, neither are writes.
         return live.eviction_policy.map_or(MemoryStatus::Full, |_| MemoryStatus::Waiting);
@@ -109,7 +113,10 @@ pub(crate) fn enforce_maxmemory(worker: &Worker, live: &LiveSettings) -> MemoryS
         worker.eviction_pool.borrow().has_candidates(*policy, now)
             || policy.has_candidates(node.keyspace)
     };
-    let Some(policy) = live.eviction_policy.filter(has_candidates) else {
+    let spares_offloaded =
+        node.tier().is_some_and(|tier| tier.spares_offloaded.load(Ordering::Relaxed));
+    let policy = live.eviction_policy.map(|policy| Policy { spares_offloaded, ..policy });
+    let Some(policy) = policy.filter(has_candidates) else {
         return status_without_candidates(node, live);
     };
     let is_urgent = is_far_above_target(node, live);
@@ -119,6 +126,22 @@ pub(crate) fn enforce_maxmemory(worker: &Worker, live: &LiveSettings) -> MemoryS
     evictor.deletions.append(node);
     node.observe.record_cycle(settings, BackgroundBurst::Eviction, started_at.elapsed());
     status
+}
+
+/// The status above the limit, if the tier decides it rather than `maxmemory-policy`.
+fn status_by_tier(node: &Node) -> Option<MemoryStatus> {
+    let tier = node.tier()?;
+    let has_new_garbage =
+        || tier.store.live_bytes() < tier.eviction_floor_bytes.load(Ordering::Relaxed);
+    match tier.status() {
+        TierStatus::Stalled => Some(MemoryStatus::Full),
+        TierStatus::Exhausted => None,
+        TierStatus::Full if !has_new_garbage() => None,
+        TierStatus::Full | TierStatus::Working => {
+            tier.wakeup.notify();
+            Some(MemoryStatus::Waiting)
+        }
+    }
 }
 
 /// A write must not be refused for data that are already deleted, such as right after a flush.
@@ -192,6 +215,10 @@ impl Evictor<'_> {
         let limit = self.live.maxmemory;
         let goal = limit - (limit / HEADROOM_DIVISOR).min(HEADROOM_BYTES_MAX);
         loop {
+            // Evicting an offloaded key frees little memory, so stop as soon as the tier can do better.
+            if let Some(status) = status_by_tier(node) {
+                return status;
+            }
             let is_indexing = node.search.delays_eviction(node.memory_counted());
             if is_indexing {
                 node.search.wake();

@@ -75,6 +75,10 @@ pub(crate) enum Wait {
     Barrier,
     /// The command would have to copy a large value that a snapshot still needs.
     Snapshot(Loan),
+    /// The command needs offloaded values.
+    Load,
+    /// The command would allocate while offloading is behind.
+    Room,
     /// The command's handler needs additional slots.
     MoreSlots,
     /// A precondition of a script.
@@ -120,7 +124,7 @@ impl ExecutionContext<'_> {
         if let Some(text) = self.admission.busy_error
             && !info.flags.contains(Flags::ALLOW_BUSY)
         {
-            return self.reject_busy(id, info.flags, text);
+            return self.reject_or_abort(id, info.flags, text);
         }
         if let Err(error) = self.check_mergeable(id, info.flags) {
             return self.reject(id, &error.to_string());
@@ -135,6 +139,11 @@ impl ExecutionContext<'_> {
         }
         if self.conn.transaction.is_some() && !info.flags.contains(Flags::NOT_QUEUED) {
             return self.enqueue(id, &info, prepared, argv, slots);
+        }
+        if self.node.tier().is_some()
+            && let Some(flow) = self.check_tier(id, &info, argv)
+        {
+            return flow;
         }
         match info.exec {
             Exec::Data(handler) => self.data(id, &info, handler, prepared, argv, slots),
@@ -175,8 +184,9 @@ impl ExecutionContext<'_> {
         self.admission.is_outdated(self.node) || self.conn.client.is_killed()
     }
 
+    /// Rejects a command. If that is `EXEC`, its transaction is discarded.
     #[cold]
-    fn reject_busy(&mut self, id: CommandId, flags: Flags, text: &str) -> Flow {
+    pub(super) fn reject_or_abort(&mut self, id: CommandId, flags: Flags, text: &str) -> Flow {
         if !flags.contains(Flags::RUNS_QUEUE) || self.conn.transaction.is_none() {
             return self.reject(id, text);
         }

@@ -40,6 +40,7 @@ pub(crate) mod script;
 mod settle;
 mod slot_waiters;
 mod speculation;
+pub(crate) mod tier;
 mod tracking;
 pub(crate) mod transaction;
 pub(crate) mod wait_acks;

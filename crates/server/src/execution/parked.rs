@@ -21,6 +21,7 @@ use crate::execution::locking::{self, ExclusiveGuard};
 use crate::execution::prepare::slots_of;
 use crate::execution::pubsub::deliver_pending;
 use crate::execution::script;
+use crate::execution::tier;
 use crate::execution::transaction;
 use crate::node::Node;
 use crate::node::cluster_change::ConflictRetry;
@@ -40,6 +41,7 @@ pub(crate) async fn wait(
     wait: Wait,
 ) -> Result<bool, CloseReason> {
     if batch.context().reject_if_link_would_stall(&wait) {
+        batch.conn.loads = None;
         return Ok(true);
     }
     match wait {
@@ -82,6 +84,8 @@ pub(crate) async fn wait(
             loans::wait(&batch.worker.node, loan, || false).await;
             batch.refresh_admission().map(|()| false)
         }
+        Wait::Load => tier::wait_for_values(batch, stream, buffer, index).await,
+        Wait::Room => tier::wait_for_room(batch, stream).await.map(|()| false),
         Wait::Exec => {
             if batch.worker.node.pause.data_mode() != Paused::Nothing {
                 deliver_pending(batch.worker);

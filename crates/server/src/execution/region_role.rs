@@ -69,6 +69,9 @@ impl Node {
     }
 
     fn set_membership(&self, membership: Option<Membership>) {
+        if membership.is_some() {
+            self.refuse_tier_in_active_region();
+        }
         let step = |membership: &Membership| (membership.identity(), membership.phase);
         let before = self.regions.active.membership.swap(membership.clone().map(Arc::new));
         if before.as_deref().map(step) == membership.as_ref().map(step) {

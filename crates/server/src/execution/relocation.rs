@@ -91,6 +91,7 @@ impl Conn {
             reply_offset: _,
             pending_effects: _,
             speculation: _,
+            loads: _,
             script: _,
             script_micros: _,
             exec_requested: _,

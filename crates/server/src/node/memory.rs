@@ -82,12 +82,14 @@ impl Node {
         self.memory_counted()
     }
 
-    /// Buffers of replicas, snapshots and clients, which eviction would enlarge, and
-    /// [`WorkingMemory`].
+    /// Buffers of replicas, snapshots and clients, which eviction would enlarge,
+    /// [`WorkingMemory`], and the values that waiting commands have read from the tier.
     pub(crate) fn memory_not_counted(&self) -> u64 {
         let live = self.live.load();
         let working = WorkingMemory::total().min(working_memory_max(&live));
-        let buffers = self.replica_lag_bytes() + self.persistence.pressure.bytes() + working;
+        let prefetched = self.tier().map_or(0, |tier| tier.store.prefetched_bytes());
+        let buffers =
+            self.replica_lag_bytes() + self.persistence.pressure.bytes() + working + prefetched;
         (buffers + self.client_bytes_not_counted(&live)).max(self.snapshot_bytes())
     }
 

@@ -11,13 +11,14 @@ pub(crate) mod positions;
 pub(crate) mod role;
 pub(crate) mod shutdown;
 mod subsystems;
+pub(crate) mod tier;
 
 use std::future::Future;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::rc::Rc;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -57,6 +58,7 @@ use crate::services::pubsub::PubSub;
 use crate::services::regions::{Mode, RegionState};
 use crate::services::release_marker::has_release_marker;
 use crate::services::stats::Stats;
+use crate::services::tier::Tier;
 use crate::services::tracking::Tracking;
 use crate::services::verify::Verification;
 
@@ -86,6 +88,8 @@ pub(crate) struct Node {
     pub(crate) search: Arc<Search>,
     /// Memory accounting.
     pub(crate) memory: MemoryState,
+    /// The store of offloaded values, if there is a `tier-dir`.
+    tier: OnceLock<Arc<Tier>>,
     /// Background work that returns memory.
     pub(crate) housekeeping: Housekeeping,
 
@@ -206,6 +210,7 @@ impl Node {
             scripts: Scripts::default(),
             search: Search::new(keyspace, lazy_free.clone(), seed[3]),
             memory: MemoryState::new(),
+            tier: OnceLock::new(),
             housekeeping: Housekeeping::new(lazy_free),
             network: Network::new(&settings)?,
             acl,

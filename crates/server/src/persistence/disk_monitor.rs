@@ -31,6 +31,12 @@ pub(crate) fn tick(node: &Node, elapsed: Millis) {
     node.persistence
         .aof
         .set_hung(status == DiskStatus::Hung && disk.aof.blocked_for() >= aof_wait_max);
+    if let Some(tier) = node.tier() {
+        let timeout = Millis(settings.disk_timeout_ms);
+        let is_hung = status == DiskStatus::Hung
+            && disk.tier_readers.lock().iter().any(|reader| reader.blocked_for() >= timeout);
+        tier.is_read_hung.store(is_hung, Ordering::Relaxed);
+    }
     let has_changed = status != disk.status();
     disk.set_fault(fault);
     match status {
@@ -48,9 +54,7 @@ pub(crate) fn tick(node: &Node, elapsed: Millis) {
 }
 
 fn check_users(node: &Node, elapsed: Millis) {
-    for user in
-        [&node.persistence.disk.aof, &node.persistence.disk.state, &node.persistence.disk.probe]
-    {
+    for user in node.persistence.disk.timed_users() {
         user.check(elapsed);
     }
 }
@@ -58,7 +62,7 @@ fn check_users(node: &Node, elapsed: Millis) {
 fn find_blocked_user(node: &Node, settings: &Settings) -> Option<DiskFault> {
     let disk = &node.persistence.disk;
     let timeout_ms = settings.disk_timeout_ms;
-    let mut users = [&disk.aof, &disk.state, &disk.probe].into_iter();
+    let mut users = disk.timed_users().into_iter();
     users.find(|user| timeout_ms > 0 && user.blocked_for().0 >= timeout_ms).map(|user| user.hung())
 }
 
@@ -85,6 +89,7 @@ fn find_error(node: &Node, settings: &Settings) -> Option<DiskFault> {
         .or_else(snapshots)
         .or_else(|| disk.state.fault())
         .or_else(|| disk.probe.fault())
+        .or_else(|| disk.tier.fault())
 }
 
 /// Waits until the disk is known to hang.

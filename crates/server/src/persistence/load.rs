@@ -17,6 +17,7 @@ use slotward_search::StoredSearch;
 use slotward_types::{ReplId, ReplOffset, Slot, UnixMillis};
 use smallvec::SmallVec;
 
+use super::spill::Spill;
 use crate::node::live::LiveSettings;
 use crate::platform::clock;
 use crate::platform::threads::Yielder;
@@ -161,6 +162,7 @@ pub(crate) fn load<R: Read>(
         now: clock::unix_now(),
         progress,
         failure: Mutex::new(None),
+        spill: Spill::new(keyspace, live),
     };
     let mut reader = Reader::new(source, &live.data.limits, loader.limits);
     if live.settings.module_data == "skip" {
@@ -202,6 +204,8 @@ struct Loader<'l> {
     progress: &'l LoadProgress,
     /// The first error on a helper thread.
     failure: Mutex<Option<LoadError>>,
+    /// Set if there is a tier.
+    spill: Option<Spill<'l>>,
 }
 
 impl<'l> Loader<'l> {
@@ -348,6 +352,10 @@ impl<'l> Loader<'l> {
         while entries.len() > 0 {
             self.insert_batch(db, entries.by_ref().take(PREFETCH_BATCH).collect(), &mut held);
         }
+        drop(held);
+        if let Some(spill) = &self.spill {
+            spill.make_room_for_keys(&|| self.is_stopped());
+        }
     }
 
     /// Inserts a batch. The last slot's lock stays in `held` for the next batch.
@@ -380,6 +388,11 @@ impl<'l> Loader<'l> {
             let limits = &self.live.data.limits;
             let mut view = Db::new(keyspace, locked, db, self.now, policy, limits);
             view.insert(&key, value, expires_at);
+            drop(view);
+            if let Some(spill) = self.spill.as_ref().filter(|spill| spill.is_needed()) {
+                *held = None;
+                spill.offload(db, &key, &|| self.is_stopped());
+            }
         }
     }
 }

@@ -9,3 +9,4 @@ pub(crate) mod loading;
 pub(crate) mod rollback;
 pub(crate) mod saves;
 pub(crate) mod snapshot;
+mod spill;

@@ -178,8 +178,8 @@ pub(super) fn node_facts(node: &Node) -> NodeFacts {
         slots: node.shard_slots(),
         databases,
         bulk_bytes_max: live.settings.proto_max_bulk_len,
-        data_bytes: node.keyspace.memory_used(),
-        maxmemory: live.maxmemory,
+        data_bytes: node.data_bytes(),
+        maxmemory: if live.maxmemory == 0 { 0 } else { live.maxmemory + node.tier_usable_bytes() },
     }
 }
 

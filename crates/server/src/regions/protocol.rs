@@ -75,6 +75,7 @@ pub(super) struct NodeFacts {
     pub(super) databases: u16,
     pub(super) bulk_bytes_max: u64,
     pub(super) data_bytes: u64,
+    /// Includes the room in the node's tier.
     pub(super) maxmemory: u64,
 }
 

@@ -28,6 +28,7 @@ use crate::platform::clock;
 use crate::replication::follower::{Follower, LinkError, TICK, TargetReceiver};
 use crate::replication::wire::Wire;
 use crate::replication::{INDEXING_OPTION, verify};
+use crate::services::tier::TierStatus;
 
 /// Size of the read buffer.
 pub(super) const READ_BYTES: usize = 256 << 10;
@@ -90,7 +91,8 @@ impl Streaming<'_> {
                     }
                     self.acknowledge(None).await?;
                 }
-                ready = self.wire.stream.readable() => {
+                // A replica cannot refuse writes, so its stream waits until the tier works again.
+                ready = self.wire.stream.readable(), if !self.follower.node.is_above_limit_with_tier(TierStatus::Stalled) => {
                     ready?;
                     if self.wire.try_read()? {
                         last_io = Instant::now();

@@ -9,7 +9,8 @@ use parking_lot::Mutex;
 use slotward_commands::DigestScope;
 use slotward_crdt::Clock;
 use slotward_keyspace::{
-    DbIndex, EntryRef, LargeEntry, SnapshotId, SnapshotSink, WalkCursor, WalkStep,
+    DbIndex, EntryRef, Keyspace, LargeEntry, OffloadedEntries, OffloadedEntry, SnapshotId,
+    SnapshotSink, WalkCursor, WalkStep,
 };
 use slotward_regions::{Era, Position};
 use slotward_types::{Slot, slot_of};
@@ -73,6 +74,7 @@ impl Job {
             scope: node.digest_scope(),
             mark,
             large_entries: Mutex::default(),
+            offloaded: Mutex::default(),
             pressure: node.persistence.pressure.clone(),
         });
         Job { node: node.clone(), snapshot: node.keyspace.begin_snapshot(sink.clone()), sink }
@@ -101,6 +103,11 @@ impl Job {
             };
             self.sink.add_large_entries();
             if step == WalkStep::Done {
+                // The job is wanted for as long as anything but this thread refers to its outcome.
+                let is_wanted = || Arc::strong_count(&outcome) > 1;
+                if !self.sink.add_offloaded(self.node.keyspace, is_wanted) {
+                    return;
+                }
                 let summary = std::mem::take(&mut *self.sink.summary.lock());
                 *outcome.lock() = Some((summary, Instant::now()));
                 return;
@@ -142,10 +149,21 @@ struct Sink {
     scope: DigestScope,
     summary: Mutex<Summary>,
     large_entries: Mutex<Vec<(LargeEntry, PendingEntry)>>,
+    offloaded: Mutex<OffloadedEntries>,
     pressure: Arc<Pressure>,
 }
 
 impl Sink {
+    /// Hashes the values in the tier. Returns false if it has stopped early.
+    fn add_offloaded(&self, keyspace: &Keyspace, is_wanted: impl Fn() -> bool) -> bool {
+        let offloaded = std::mem::take(&mut *self.offloaded.lock());
+        let outcome = offloaded.read(keyspace, |db, entry| {
+            self.group(db, &mut std::iter::once(*entry));
+            is_wanted().then_some(()).ok_or(())
+        });
+        outcome.is_ok()
+    }
+
     /// Hashes the values that would take too long under their slot's lock.
     fn add_large_entries(&self) {
         self.pressure.record_progress();
@@ -171,6 +189,12 @@ impl SnapshotSink for Sink {
     fn large(&self, entry: LargeEntry) {
         if self.mark.slots.contains(slot_of(&entry.key)) {
             self.large_entries.lock().push((entry, self.pressure.add_large_entry()));
+        }
+    }
+
+    fn offloaded(&self, db: DbIndex, entry: OffloadedEntry<'_>) {
+        if self.mark.slots.contains(slot_of(entry.key)) {
+            self.offloaded.lock().add(db, entry);
         }
     }
 }

@@ -163,6 +163,11 @@ impl Search {
         self.catalog.read().find(name).cloned()
     }
 
+    /// Whether the prefix of any index matches this key.
+    pub(crate) fn covers(&self, key: &[u8]) -> bool {
+        self.catalog.read().covers(key)
+    }
+
     /// Runs `read` on the dictionaries under the catalog lock. Keep it short.
     pub(crate) fn with_dictionaries<R>(&self, read: impl FnOnce(&Dictionaries) -> R) -> R {
         read(&self.catalog.read().dictionaries)

@@ -6,8 +6,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use slotward_keyspace::{Db, DbIndex, ExpiryPolicy, Locked, ValueRef};
+use slotward_keyspace::{Db, DbIndex, ExpiryPolicy, KeyRef, Kind, Locked, Room};
 use slotward_search::Threads;
+use slotward_tier::Prefetch;
 use slotward_types::Slot;
 
 use super::Search;
@@ -25,11 +26,13 @@ const HELP_TIME_MAX: Duration = Duration::from_millis(50);
 const STARVED_MS: u64 = 3;
 
 /// The scan's position within a slot.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub(super) struct Scan {
     cursor: u64,
     /// Adaptive batch size for parallel indexing.
     batch_size: usize,
+    /// The offloaded documents that the scan waits for.
+    reads: Vec<Prefetch>,
 }
 
 /// Documents to index, by index name.
@@ -124,16 +127,51 @@ impl Search {
             scan.cursor = 0;
             return IndexProgress::More;
         }
-        let from = (slot, *position, scan.cursor);
-        scan.cursor = match held {
-            Some(locked) if locked.holds(slot) => self.copy_batch(from, locked, copies),
-            _ => match self.keyspace.try_lock(slot) {
-                Some(guard) => self.copy_batch(from, &mut Locked::from(guard), copies),
-                None => return IndexProgress::Blocked(slot),
-            },
+        let mut own_lock;
+        let locked = match held {
+            Some(locked) if locked.holds(slot) => locked,
+            _ => {
+                let Some(guard) = self.keyspace.try_lock(slot) else {
+                    return IndexProgress::Blocked(slot);
+                };
+                own_lock = Locked::from(guard);
+                &mut own_lock
+            }
         };
+        // A transaction holds all slots, so it cannot wait for offloading.
+        let may_wait = locked.slots().nth(1).is_none();
+        if may_wait && !self.load_documents(slot, scan, locked) {
+            return IndexProgress::Blocked(slot);
+        }
+        scan.cursor = self.copy_batch((slot, *position, scan.cursor), locked, copies);
+        scan.reads.clear();
         *position += u64::from(scan.cursor == 0);
         IndexProgress::More
+    }
+
+    /// Brings the next batch's offloaded documents back into memory, where queries expect them.
+    /// Returns `false` if it must wait for the disk.
+    fn load_documents(&self, slot: Slot, scan: &mut Scan, locked: &mut Locked<'static>) -> bool {
+        let Some(tiering) = self.keyspace.tiering() else { return true };
+        let mut view = self.view(locked);
+        let mut keys = Vec::new();
+        view.scan_keys(slot, scan.cursor, &mut |entry| {
+            if is_document(entry) && self.covers(entry.key) {
+                keys.push(entry.key.to_vec());
+            }
+        });
+        let locations = keys.iter().filter_map(|key| view.offloaded_at(&view.key(key)));
+        scan.reads = locations.map(|location| location.prefetch()).collect();
+        if !scan.reads.iter().all(Prefetch::is_done) {
+            return false;
+        }
+        match tiering.room() {
+            Room::Ample | Room::Tight => keys.iter().for_each(|key| view.load(&view.key(key))),
+            Room::Soon => return scan.reads.is_empty(),
+            // They are indexed all the same, and queries read them from the disk.
+            Room::None => {}
+        }
+        true
     }
 
     /// Copies some documents of a locked slot for the indexes that need them. Returns the next
@@ -149,13 +187,11 @@ impl Search {
         let policy = ExpiryPolicy::Hide;
         let mut view = Db::new(self.keyspace, locked, db, now, policy, &self.limits);
         let catalog = self.catalog.read();
-        view.scan_slot(slot, cursor, &mut |entry| {
-            // Skip keys in the inbox; they are indexed from there.
-            if !matches!(entry.value, ValueRef::Hash(_) | ValueRef::Json(_))
-                || self.inbox.has(entry.key)
-            {
-                return;
-            }
+        // Keys in the inbox are indexed from there.
+        let is_wanted = |entry: KeyRef<'_>| {
+            is_document(entry) && catalog.covers(entry.key) && !self.inbox.has(entry.key)
+        };
+        view.scan_slot_if(slot, cursor, &is_wanted, &mut |entry| {
             for index in catalog
                 .indexes_for_key(entry.key)
                 .into_iter()
@@ -172,4 +208,8 @@ impl Search {
             }
         })
     }
+}
+
+fn is_document(entry: KeyRef<'_>) -> bool {
+    matches!(entry.kind, Kind::Hash | Kind::Json)
 }

@@ -19,6 +19,8 @@ use slotward_types::Millis;
 /// Maximum wait in [`DiskHealth::write_cache`].
 const CACHE_WAIT_MAX: Duration = Duration::from_secs(1);
 
+const TIER_FILE: &str = "the file in tier-dir";
+
 /// An unhealthy status and its cause.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct DiskFault {
@@ -31,6 +33,8 @@ pub(crate) struct DiskFault {
 pub(crate) struct DiskUser {
     /// What it writes, for messages.
     name: &'static str,
+    /// `write`, or `read` for a user that only reads.
+    call: &'static str,
     started: AtomicU64,
     finished: AtomicU64,
     /// The value of `finished` at the last check, and the wait for the next call to finish.
@@ -40,8 +44,12 @@ pub(crate) struct DiskUser {
 
 impl DiskUser {
     fn new(name: &'static str) -> Arc<DiskUser> {
+        DiskUser::with_call(name, "write")
+    }
+
+    fn with_call(name: &'static str, call: &'static str) -> Arc<DiskUser> {
         let (started, finished, last_check, fault) = Default::default();
-        Arc::new(DiskUser { name, started, finished, last_check, fault })
+        Arc::new(DiskUser { name, call, started, finished, last_check, fault })
     }
 
     /// Runs a call that may block on the disk.
@@ -78,7 +86,7 @@ impl DiskUser {
 
     /// The fault to report if this user is blocked.
     pub(crate) fn hung(&self) -> DiskFault {
-        let cause = format!("a write of {} has not returned in time", self.name);
+        let cause = format!("a {} of {} has not returned in time", self.call, self.name);
         DiskFault { status: DiskStatus::Hung, cause }
     }
 
@@ -127,6 +135,9 @@ pub(crate) struct DiskHealth {
     pub(crate) state: Arc<DiskUser>,
     /// A periodic write, so that an idle node knows its disk too.
     pub(crate) probe: Arc<DiskUser>,
+    /// The writes to the tier, and each of its readers.
+    pub(crate) tier: Arc<DiskUser>,
+    pub(crate) tier_readers: Mutex<Vec<Arc<DiskUser>>>,
     /// The duration of the last probe, in milliseconds.
     pub(crate) probe_ms: AtomicU64,
     caches: Arc<CacheWriter>,
@@ -140,6 +151,8 @@ impl Default for DiskHealth {
             snapshots: DiskUser::new("the snapshot"),
             state: DiskUser::new("the node's state"),
             probe: DiskUser::new("the data directory"),
+            tier: DiskUser::new(TIER_FILE),
+            tier_readers: Mutex::default(),
             probe_ms: AtomicU64::new(0),
             caches: Arc::default(),
             fault: Mutex::default(),
@@ -148,6 +161,19 @@ impl Default for DiskHealth {
 }
 
 impl DiskHealth {
+    /// Adds a user that reads the tier.
+    pub(crate) fn add_tier_reader(&self) -> Arc<DiskUser> {
+        let user = DiskUser::with_call(TIER_FILE, "read");
+        self.tier_readers.lock().push(user.clone());
+        user
+    }
+
+    /// The users whose calls must return in time.
+    pub(crate) fn timed_users(&self) -> Vec<Arc<DiskUser>> {
+        let writers = [&self.aof, &self.state, &self.probe, &self.tier];
+        writers.into_iter().chain(self.tier_readers.lock().iter()).cloned().collect()
+    }
+
     /// The current status.
     pub(crate) fn status(&self) -> DiskStatus {
         self.fault.lock().as_ref().map(|fault| fault.status).unwrap_or_default()

@@ -37,6 +37,8 @@ pub(crate) struct Policy {
     pub(crate) order: Order,
     /// Evict only keys with a TTL.
     pub(crate) volatile: bool,
+    /// Evict only keys whose values are in memory.
+    pub(crate) spares_offloaded: bool,
 }
 
 impl Policy {
@@ -49,7 +51,7 @@ impl Policy {
             "ttl" => Order::Expiry,
             _ => Order::Random,
         };
-        Some(Policy { order, volatile: scope == "volatile" })
+        Some(Policy { order, volatile: scope == "volatile", spares_offloaded: false })
     }
 
     /// A key's eviction score, or `None` if the order is random. Higher scores are evicted first.
@@ -153,6 +155,9 @@ impl Pool {
         if self.needs_sample((policy, samples), now) {
             let Pool { candidates, sampler, .. } = self;
             let sample = sampler.sample(keyspace, now, (BATCH_KEYS, is_urgent), |key, sampled| {
+                if policy.spares_offloaded && sampled.is_offloaded() {
+                    return;
+                }
                 let score = policy.score(&sampled).unwrap_or_else(|| random.next_u64());
                 candidates.push(Candidate { score, key });
             });

@@ -26,6 +26,7 @@ pub(crate) mod rollback;
 pub(crate) mod secret_record;
 pub(crate) mod stalls;
 pub(crate) mod stats;
+pub(crate) mod tier;
 pub(crate) mod tls;
 pub(crate) mod tracking;
 pub(crate) mod ttl_sample;

@@ -84,6 +84,19 @@ spec:
                       type: string
                       maxLength: 253
                       pattern: &name "^([a-z0-9]([a-z0-9.-]*[a-z0-9])?)?$"
+                tier:
+                  description: Each node's volume for rarely used values. It lasts as long as its pod.
+                  type: object
+                  properties:
+                    size:
+                      description: The capacity. If not set, all values stay in memory.
+                      type: string
+                      pattern: '^(([1-9][0-9]{0,6}(\.[0-9]+)?|0\.0*[1-9][0-9]*)[MGT]i?)?$'
+                    className:
+                      description: A StorageClass of local SSDs. If not set, an emptyDir is used.
+                      type: string
+                      maxLength: 253
+                      pattern: *name
                 podTemplate: &podTemplate
                   description: A strategic merge patch for the pod template.
                   type: object

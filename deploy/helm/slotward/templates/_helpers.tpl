@@ -79,6 +79,11 @@ http-port {{ .root.Values.httpPort }}
 {{- dig "encryption" "secretName" "" .Values.AsMap }}
 {{- end }}
 
+{{/* The size of the tier's volume, if any. With --reuse-values, the section may be missing. */}}
+{{- define "slotward.tier" -}}
+{{- dig "tier" "size" "" .Values.AsMap }}
+{{- end }}
+
 {{/* Passwords are read from files, because environment variables leak easily. */}}
 {{- define "slotward.secretEnv" -}}
 {{- if .Values.auth.enabled }}
@@ -258,6 +263,14 @@ readinessProbe:
 {{- end }}
 {{- if and .Values.masterService.enabled (or (hasKey .Values.settings "proxy-port") (hasKey .Values.settings "proxy-read-port")) }}
 {{- fail "\n\nsettings: with masterService.enabled, the chart sets the proxy ports itself." }}
+{{- end }}
+{{- if include "slotward.tier" . }}
+{{- if not (or (dig "limits" "memory" "" .Values.resources) (hasKey .Values.settings "maxmemory")) }}
+{{- fail "\n\ntier.size needs resources.limits.memory or settings.maxmemory, which decides when values are offloaded." }}
+{{- end }}
+{{- if dig "region" "join" "" .Values.AsMap }}
+{{- fail "\n\ntier.size conflicts with region.join: an active region keeps all values in memory." }}
+{{- end }}
 {{- end }}
 {{- if include "slotward.region" . }}
 {{- if not .Values.region.secretName }}

@@ -26,6 +26,11 @@ data:
     region-key-file /run/region/tls.key
     region-ca-cert-file /run/region/ca.crt
     {{- end }}
+    {{- with include "slotward.tier" . }}
+    tier-dir /tier
+    {{- /* The rest is for the file system. */}}
+    tier-size {{ div (mul (include "slotward.bytes" . | int64) 9) 10 }}
+    {{- end }}
     {{- if eq .Values.mode "cluster" }}
     cluster-enabled yes
     {{- end }}

@@ -10,6 +10,7 @@
 {{- $wait := dig "redundancyWaitSeconds" 3600 .Values.AsMap | int }}
 {{- range list $sentinel $node }}
 {{- $hasRegion := and (include "slotward.region" $) (eq .component "node") }}
+{{- $hasTier := and (include "slotward.tier" $) (eq .component "node") }}
 ---
 apiVersion: apps/v1
 kind: StatefulSet
@@ -83,6 +84,9 @@ spec:
             - {name: data, mountPath: /data}
             - {name: settings, mountPath: /etc/slotward, readOnly: true}
             - {name: tmp, mountPath: /tmp}
+            {{- if $hasTier }}
+            - {name: tier, mountPath: /tier}
+            {{- end }}
             {{- if $hasRegion }}
             - {name: region, mountPath: /run/region, readOnly: true}
             {{- end }}
@@ -92,6 +96,19 @@ spec:
           configMap: {name: {{ $name }}}
         - name: tmp
           emptyDir: {}
+        {{- if $hasTier }}
+        - name: tier
+          {{- if $.Values.tier.className }}
+          ephemeral:
+            volumeClaimTemplate:
+              spec:
+                accessModes: [ReadWriteOnce]
+                storageClassName: {{ quote $.Values.tier.className }}
+                resources: {requests: {storage: {{ $.Values.tier.size }}}}
+          {{- else }}
+          emptyDir: {sizeLimit: {{ $.Values.tier.size }}}
+          {{- end }}
+        {{- end }}
         {{- if $hasRegion }}
         - name: region
           secret: {secretName: {{ quote $.Values.region.secretName }}}

@@ -1,4 +1,6 @@
-//! A node without a port that loads a backup's files and saves a snapshot. It needs the memory of one shard.
+//! A node without a port that loads a backup's files and saves a snapshot.
+//!
+//! It offloads the values that half of the memory cannot hold, so a shard may be larger than this host.
 
 use std::fs::{self, File};
 use std::io::Write;
@@ -18,7 +20,7 @@ use crate::modules::ModuleOptions;
 use crate::stop;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-const OPTIONS: [[&str; 2]; 10] = [
+const OPTIONS: [[&str; 2]; 13] = [
     ["--port", "0"],
     ["--unixsocket", "socket"],
     ["--databases", "16384"],
@@ -28,6 +30,9 @@ const OPTIONS: [[&str; 2]; 10] = [
     ["--auto-aof-rewrite-percentage", "0"],
     ["--save", ""],
     ["--proto-max-bulk-len", "1gb"],
+    ["--maxmemory", "50%"],
+    ["--tier-dir", "."],
+    ["--tier-size", "8000gb"],
     ["--encryption-key-file", "/proc/self/fd/0"],
 ];
 

@@ -342,7 +342,10 @@ fn check_memory(master: &Master, stats: &MasterStats, settings: &[Argv]) -> anyh
         .and_then(|words| parse_size(&words[3], available));
     let (name, limit) = match restored.unwrap_or_else(|| master.info_number("maxmemory")) {
         0 => ("memory", available),
-        limit => ("maxmemory", limit),
+        limit => match master.info_number("tier_usable_bytes") {
+            0 => ("maxmemory", limit),
+            tier_bytes => ("maxmemory and tier", limit + tier_bytes),
+        },
     };
     let entry = if field(&master.info, "slotward_version").is_some() {
         KEY_OVERHEAD_BYTES.0

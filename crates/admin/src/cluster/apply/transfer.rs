@@ -25,8 +25,8 @@ pub(super) fn check_memory(
     if owners().count() <= masters {
         return Ok(());
     }
-    let source = source.text(&["INFO", "memory"])?;
-    let target = target.text(&["INFO", "memory"])?;
+    let source = source.text(&["INFO", "memory", "tier"])?;
+    let target = target.text(&["INFO", "memory", "tier"])?;
     let number = |info: &str, name| {
         field(info, name).and_then(|text| text.parse::<usize>().ok()).unwrap_or(0)
     };
@@ -38,7 +38,10 @@ pub(super) fn check_memory(
     let sample = slots(from).max(usize::from(Slot::COUNT) / owners().count());
     let used =
         number(&target, "used_memory").saturating_sub(number(&target, "mem_not_counted_for_evict"));
-    let needed = used + number(&source, "used_memory_dataset") / sample * missing;
+    let source_bytes = number(&source, "used_memory_dataset") + number(&source, "tier_data_bytes");
+    let tier_room =
+        number(&target, "tier_usable_bytes").saturating_sub(number(&target, "tier_data_bytes"));
+    let needed = used + (source_bytes / sample * missing).saturating_sub(tier_room);
     let limit = number(&target, "maxmemory");
     let is_cache = field(&target, "maxmemory_policy").is_some_and(|policy| policy != "noeviction");
     let why = format!(

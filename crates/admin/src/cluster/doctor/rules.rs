@@ -66,6 +66,7 @@ const RULES: &[(&str, Rule)] = &[
     ("disk-unhealthy", disks::unhealthy),
     ("disk-full", disks::disk_full),
     ("save-failed", disks::save_failed),
+    ("tier", disks::tier),
     ("memory-full", memory_full),
     ("memory-promised", memory_overcommitted),
     ("container-memory", container_memory),
@@ -300,10 +301,11 @@ fn memory_full(facts: &Facts) -> Vec<RuleHit> {
             reply.number("used_memory").saturating_sub(reply.number("mem_not_counted_for_evict"));
         used.saturating_mul(100).checked_div(reply.number("maxmemory")).unwrap_or(0)
     };
-    // A node is expected to be full while it has keys to evict.
+    // A node is expected to be full while it has values to offload, or keys to evict.
     let refuses = |reply: &Diagnostics| {
         let mut databases = reply.info.iter().filter(|(name, _)| name.starts_with("db"));
         match reply.text("maxmemory_policy") {
+            _ if reply.number("tier_can_offload") == 1 => false,
             policy if policy.starts_with("allkeys-") => databases.next().is_none(),
             policy if policy.starts_with("volatile-") => {
                 databases.all(|(_, counts)| counts.contains(",expires=0,"))
@@ -879,7 +881,10 @@ fn clocks(facts: &Facts) -> Vec<RuleHit> {
 
 fn memory_imbalance(facts: &Facts) -> Vec<RuleHit> {
     const IMBALANCE_BYTES_MIN: u64 = 256 * MIB;
-    let used = |node: &Node| node.diagnostics().map(|reply| reply.number("used_memory_dataset"));
+    let used = |node: &Node| {
+        node.diagnostics()
+            .map(|reply| reply.number("used_memory_dataset") + reply.number("tier_data_bytes"))
+    };
     let shards: Vec<(&Node, u64)> =
         facts.shards().filter_map(|(master, _)| Some((master, used(master)?))).collect();
     let mean = shards.iter().map(|(_, bytes)| bytes).sum::<u64>() / shards.len().max(1) as u64;

@@ -100,6 +100,13 @@ fn setting(facts: &mut Facts, index: usize, name: &str, value: &str) {
     at(facts, index).settings.insert(name.to_owned(), value.to_owned());
 }
 
+fn add_tier(facts: &mut Facts, index: usize) {
+    for name in ["tier_enabled", "tier_can_offload", "tier_direct_io"] {
+        set(facts, index, name, 1);
+    }
+    set(facts, index, "tier_usable_bytes", 1000);
+}
+
 fn all(facts: &mut Facts, plant: impl Fn(&mut Facts, usize)) {
     (0..facts.nodes.len()).for_each(|index| plant(facts, index));
 }
@@ -135,6 +142,17 @@ const FAULTS: &[(&str, Level, Plant)] = &[
     }),
     ("disk-full", Level::Serious, |it| set(it, 1, "slotward_disk_free_bytes", 0)),
     ("save-failed", Level::Serious, |it| set(it, 1, "rdb_last_bgsave_status", "err")),
+    ("tier", Level::Warning, |it| add_tier(it, 1)),
+    ("tier", Level::Warning, |it| {
+        all(it, add_tier);
+        set(it, 1, "tier_data_bytes", 950);
+    }),
+    ("tier", Level::Hint, |it| {
+        all(it, add_tier);
+        set(it, 1, "tier_direct_io", 0);
+        // This is normal while values are offloaded.
+        set(it, 1, "used_memory", 3_600_000_000u64);
+    }),
     ("memory-full", Level::Serious, |it| set(it, 1, "used_memory", 3_900_000_000u64)),
     ("memory-full", Level::Serious, |it| {
         set(it, 1, "used_memory", 3_900_000_000u64);

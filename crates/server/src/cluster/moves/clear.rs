@@ -114,7 +114,7 @@ async fn remove_batch(
     let mut names: Vec<Vec<u8>> = Vec::new();
     let mut cursor = 0;
     loop {
-        cursor = view.scan_slot(slot, cursor, &mut |entry| names.push(entry.key.to_vec()));
+        cursor = view.scan_keys(slot, cursor, &mut |entry| names.push(entry.key.to_vec()));
         if cursor == 0 || names.len() >= KEYS_PER_LOCK {
             break;
         }

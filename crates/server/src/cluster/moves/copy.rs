@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 use slotward_keyspace::{
-    DbIndex, EntryRef, Frozen, FrozenTable, Kind, LargeEntry, SnapshotSink, ValueRef, WalkCursor,
-    WalkStep,
+    DbIndex, EntryRef, Frozen, FrozenTable, Keyspace, Kind, LargeEntry, OffloadedEntries,
+    OffloadedEntry, SnapshotSink, ValueRef, WalkCursor, WalkStep,
 };
 use slotward_rdb::dump;
 use slotward_replication::FrameReader;
@@ -56,6 +56,7 @@ pub(crate) async fn begin<T>(
         slots: slots.clone(),
         out: Mutex::default(),
         large_entries: Mutex::default(),
+        offloaded: Mutex::default(),
         progress,
         pressure: node.persistence.pressure.clone(),
         needs_priority: AtomicBool::new(false),
@@ -101,7 +102,7 @@ pub(crate) async fn begin<T>(
         let _spawned = at_low_priority(|| scan(true));
         scan(false);
         keyspace.end_snapshot(id);
-        if is_open {
+        if is_open && sink.send_offloaded(keyspace, &mut send_part) {
             send_part(END_OF_PARTS);
         }
     };
@@ -115,6 +116,7 @@ struct Sink {
     slots: Arc<[Slot]>,
     out: Mutex<Commands>,
     large_entries: Mutex<Vec<(LargeEntry, PendingEntry)>>,
+    offloaded: Mutex<OffloadedEntries>,
     progress: Arc<Progress>,
     pressure: Arc<Pressure>,
     /// Whether writers may be waiting, so that the scan must not run at low priority.
@@ -143,9 +145,32 @@ impl SnapshotSink for Sink {
             self.large_entries.lock().push((entry, self.pressure.add_large_entry()));
         }
     }
+
+    fn offloaded(&self, db: DbIndex, entry: OffloadedEntry<'_>) {
+        if self.slots.binary_search(&slot_of(entry.key)).is_ok() {
+            self.offloaded.lock().add(db, entry);
+        }
+    }
 }
 
 impl Sink {
+    /// Sends the values in the tier, once the scan is complete. Returns false if the receiver is gone.
+    fn send_offloaded(
+        &self,
+        keyspace: &Keyspace,
+        send_part: &mut impl FnMut(Vec<u8>) -> bool,
+    ) -> bool {
+        let offloaded = std::mem::take(&mut *self.offloaded.lock());
+        let mut out = Commands::default();
+        let sent = offloaded.read(keyspace, |db, entry| {
+            self.progress.keys_copied.fetch_add(1, Ordering::Relaxed);
+            out.entry(db, entry);
+            let is_open = out.bytes.len() < PART_BYTES || send_part(out.take());
+            is_open.then_some(()).ok_or(())
+        });
+        sent.is_ok() && (out.bytes.is_empty() || send_part(out.take()))
+    }
+
     /// Sends the large values, and the buffered commands if there are at least `bytes_min` bytes.
     /// Returns false if the receiver is gone.
     ///

@@ -49,6 +49,7 @@ use crate::persistence::rollback;
 use crate::platform::clock;
 use crate::services::fencing::Fencing;
 use crate::services::replica_slots::ReplicaSlots;
+use crate::services::tier::TierStatus;
 use flush::DurableOffsets;
 pub(crate) use reports::{Report, Reports};
 use source::{Job, OutgoingCopy};
@@ -601,6 +602,8 @@ impl MoveDriver {
     /// What it leaves behind is cleared with the slots when the move is cancelled.
     async fn execute(&self, commands: &[u8]) -> anyhow::Result<()> {
         let node = &self.node;
+        let is_stalled = node.is_above_limit_with_tier(TierStatus::Stalled);
+        anyhow::ensure!(!is_stalled, "memory is full, and the disk of tier-dir does not work");
         let mut parser = node.log_parser(ReplOffset(0), 0);
         parser.feed(commands);
         let mut applier = Applier::new(&self.worker);

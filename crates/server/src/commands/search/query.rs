@@ -12,6 +12,7 @@ use slotward_types::{Slot, slot_of};
 
 use crate::commands::search::warnings::Warnings;
 use crate::execution::call::NodeCall;
+use crate::execution::tier;
 use crate::platform::barrier::Participant;
 use crate::search::loader::{LOADS_PER_SLICE, Loader, prefetch};
 use crate::search::renames::{Location, RenamePosition};
@@ -193,13 +194,20 @@ impl RunningQuery {
 
 /// Periodically yields and prefetches the next documents. Call before loading each document: `keys`
 /// starts with that document's key, and `loaded` counts the documents already loaded.
-pub(super) async fn prepare_loads(call: &NodeCall<'_>, keys: &[Option<Box<[u8]>>], loaded: usize) {
+pub(super) async fn prepare_loads(
+    call: &mut NodeCall<'_>,
+    keys: &[Option<Box<[u8]>>],
+    loaded: usize,
+) {
     if !loaded.is_multiple_of(LOADS_PER_SLICE) || call.locked.is_some() {
         return;
     }
     if loaded > 0 {
         yield_to_clients(call).await;
     }
+    // Documents are offloaded if they did not fit in memory when their index was created.
+    let documents = keys.iter().take(LOADS_PER_SLICE).flatten();
+    tier::prefetch_keys(call, DbIndex(0), documents.map(|key| &**key)).await;
     prefetch(call.node.keyspace, &call.worker.participant.enter(), keys);
 }
 

@@ -13,11 +13,12 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
 use slotward_replication::Unit;
+use slotward_tier::Prefetch;
 use tokio::sync::Notify;
 
 use super::schedule::{Lane, Schedule, Scheduler};
 use super::unit_batch::{MayAddRules, UnitBatch};
-use super::{Applier, Failure};
+use super::{Applier, Failure, prepare_tier};
 use crate::execution::worker::Worker;
 use crate::node::Node;
 use crate::platform::barrier::LongBarrierGuard;
@@ -35,6 +36,8 @@ const LANES_PER_THREAD: usize = 2;
 /// A unit with more bytes per argument, or in total, would cost more to copy than a batch saves.
 const BYTES_PER_ARGUMENT_MAX: usize = 4 << 10;
 const UNIT_BYTES_MAX: usize = 1 << 20;
+/// The offloaded values that are read ahead of a batch. Any others are read unit by unit.
+const PREFETCH_BYTES_MAX: usize = 3 << 20;
 
 /// Receives each applied batch in order, with its failed commands. Their units and all others ran.
 pub(crate) trait OnApplied: FnMut(&UnitBatch, &[Failure]) {}
@@ -104,6 +107,10 @@ impl BatchApplier {
         }
         let worker = &self.worker;
         let batch = &mut self.filling;
+        // The guard would make barrier actions wait for the disk too.
+        let commands = (0..batch.len()).flat_map(|unit| batch.commands(unit));
+        let commands = commands.map(|command| (command.id, command.db, command.argv));
+        let values = prepare_tier(worker, commands, PREFETCH_BYTES_MAX).await;
         let long_guard = worker.long_guard();
         let threads = if self.is_behind { threads_for(&worker.node, batch.weight()) } else { 1 };
         if threads == 1 {
@@ -121,6 +128,7 @@ impl BatchApplier {
             schedule,
             progress: Mutex::default(),
             on_wave_end: Notify::new(),
+            _values: values,
         });
         shared.recruit(&worker.node, 0);
         self.running = Some((shared, long_guard));
@@ -172,6 +180,7 @@ struct SharedBatch {
     schedule: Schedule,
     progress: Mutex<Progress>,
     on_wave_end: Notify,
+    _values: Vec<Prefetch>,
 }
 
 #[derive(Default)]

@@ -128,7 +128,7 @@ impl ExecutionContext<'_> {
         self.after_first_step(running, step, argv, locks)
     }
 
-    /// The checks that need the script's slots: role, ownership and values lent to snapshots.
+    /// The checks that need the script's slots: role, ownership, and lent or offloaded values.
     #[inline]
     fn check_locked(
         &mut self,
@@ -149,6 +149,12 @@ impl ExecutionContext<'_> {
                 loans::find(self.node, &mut locks.locked, (id, self.conn.db, argv), None)
         {
             return Err(Flow::Wait(Wait::Snapshot(loan)));
+        }
+        if self.node.tier().is_some()
+            && let Some(locks) = locks
+            && let Some(flow) = self.check_script_values(id, argv, &mut locks.locked)
+        {
+            return Err(flow);
         }
         Ok(())
     }

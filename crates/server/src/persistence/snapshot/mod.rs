@@ -16,7 +16,8 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use slotward_config::Settings;
 use slotward_keyspace::{
-    DbIndex, EntryRef, Frozen, LargeEntry, SnapshotId, SnapshotSink, ValueRef, WalkCursor, WalkStep,
+    DbIndex, EntryRef, Frozen, LargeEntry, OffloadedEntries, OffloadedEntry, SnapshotId,
+    SnapshotSink, ValueRef, WalkCursor, WalkStep,
 };
 use slotward_rdb::{Dialect, Preamble, RdbOptions, ReplicationAux, Section, Writer};
 use slotward_replication::StreamPoint;
@@ -110,8 +111,7 @@ impl PreparedSnapshot {
         let preamble = Preamble {
             redis_version: crate::REDIS_VERSION.to_owned(),
             created_at: clock::unix_now(),
-            memory_bytes: node.keyspace.memory_used(),
-
+            memory_bytes: node.data_bytes(),
             ..Preamble::default()
         };
         let options = RdbOptions {
@@ -188,6 +188,7 @@ impl PreparedSnapshot {
             side_buffers: std::array::from_fn(|_| Mutex::new(section())),
             full_buffers: Mutex::default(),
             large_entries: Mutex::default(),
+            offloaded: Mutex::default(),
             progress: progress.clone(),
         });
         self.node.measure_overhead();
@@ -235,6 +236,8 @@ struct Sink {
     /// Large values, frozen on delivery so that the snapshot thread can encode them without a slot
     /// lock.
     large_entries: Mutex<Vec<(LargeEntry, PendingEntry)>>,
+    /// Values in the tier. They are read after the scan, so a loader receives the others first.
+    offloaded: Mutex<OffloadedEntries>,
     progress: Arc<Progress>,
     /// Tracks the bytes in side buffers, for backpressure.
     pressure: Arc<Pressure>,
@@ -269,6 +272,12 @@ impl SnapshotSink for Sink {
         if self.includes(&entry.key) {
             self.progress.needs_priority.fetch_or(needs_priority(&entry), Ordering::Relaxed);
             self.large_entries.lock().push((entry, self.pressure.add_large_entry()));
+        }
+    }
+
+    fn offloaded(&self, db: DbIndex, entry: OffloadedEntry<'_>) {
+        if self.includes(entry.key) {
+            self.offloaded.lock().add(db, entry);
         }
     }
 }
@@ -357,6 +366,7 @@ impl Snapshot {
         self.node.keyspace.end_snapshot(self.id);
         self.sink.flush_side_buffers();
         self.emit_chunks(&mut yielder, &mut emit)?;
+        self.write_offloaded(&mut yielder, &mut emit)?;
         self.progress.keys.store(self.sink.writer.lock().entries(), Ordering::Relaxed);
         let last_chunk = self.sink.writer.lock().finish();
         emit(last_chunk)?;
@@ -408,6 +418,28 @@ impl Snapshot {
                 return Ok(());
             }
         }
+    }
+
+    fn write_offloaded(
+        &self,
+        yielder: &mut Yielder,
+        emit: &mut dyn FnMut(Vec<u8>) -> io::Result<()>,
+    ) -> io::Result<()> {
+        let offloaded = std::mem::take(&mut *self.sink.offloaded.lock());
+        let mut writer = self.sink.writer.lock();
+        offloaded.read(self.node.keyspace, |db, entry| {
+            writer.entry(db, entry);
+            let delay_us = self.node.live.load().settings.rdb_key_save_delay;
+            if delay_us > 0 {
+                self.sleep_save_delay(Duration::from_micros(delay_us as u64));
+            }
+            if writer.pending_bytes() >= CHUNK_BYTES || delay_us > 0 {
+                self.progress.keys.store(writer.entries(), Ordering::Relaxed);
+                emit(writer.take())?;
+                yielder.maybe_yield();
+            }
+            Ok(())
+        })
     }
 
     fn emit_chunks(

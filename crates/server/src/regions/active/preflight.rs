@@ -90,6 +90,7 @@ async fn check_sentinels(node: &Node) -> anyhow::Result<()> {
 }
 
 pub(super) async fn check_node(node: &Node, with_keys: bool) -> anyhow::Result<()> {
+    ensure!(node.tier().is_none(), "tier-dir is not supported in an active region");
     if !with_keys {
         return Ok(());
     }

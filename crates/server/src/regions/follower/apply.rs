@@ -17,6 +17,7 @@ use super::Follower;
 use crate::execution::apply::{Applier, ApplyError, BatchApplier, slot_of_unit};
 use crate::node::Node;
 use crate::platform::clock;
+use crate::services::tier::TierStatus;
 
 pub(super) const OUT_OF_MEMORY: &str =
     "the primary's data does not fit: raise maxmemory, because a follower cannot evict";
@@ -231,6 +232,8 @@ impl Follower {
         let allocates = |(_, argv): &(DbIndex, Args<'_>)| matches!(node.commands.find_logged(*argv), CommandLookup::Command(id) if node.commands.info(id).flags.contains(Flags::DENYOOM));
         maxmemory > 0
             && node.memory_counted() > maxmemory
+            // The applier waits for offloading.
+            && !node.is_tier(TierStatus::Working)
             && commands.iter().any(allocates)
             && node.measure_memory() > maxmemory
     }

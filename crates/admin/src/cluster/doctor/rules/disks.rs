@@ -76,3 +76,32 @@ pub(super) fn encryption(facts: &Facts) -> Vec<RuleHit> {
     );
     unencrypted.into_iter().chain(unfinished).collect()
 }
+
+pub(super) fn tier(facts: &Facts) -> Vec<RuleHit> {
+    let has_tier = |it: &Diagnostics| it.number("tier_enabled") == 1;
+    let is_nearly_full = |it: &Diagnostics| {
+        let is_near_limit = it.number("tier_data_bytes") > it.number("tier_usable_bytes") / 10 * 9;
+        (is_near_limit || it.text("tier_status") == "full")
+            && it.text("maxmemory_policy") == "noeviction"
+    };
+    let full = hit_if_any(
+        Level::Warning,
+        "the tier is nearly full; then writes are refused",
+        nodes_matching(facts, is_nearly_full),
+        "Raise tier-size, enlarge the disk of tier-dir, or add masters: slotward cluster add --master.",
+    );
+    let is_used = !nodes_matching(facts, has_tier).is_empty();
+    let missing = hit_if_any(
+        Level::Warning,
+        "these nodes have no tier, so the data of the others may not fit",
+        nodes_matching(facts, |it| is_used && !it.info.is_empty() && !has_tier(it)),
+        "Set tier-dir on every node (docs/operate/tiering.md).",
+    );
+    let cached = hit_if_any(
+        Level::Hint,
+        "the tier also uses the page cache",
+        nodes_matching(facts, |it| has_tier(it) && it.number("tier_direct_io") == 0),
+        "Put tier-dir on a file system with O_DIRECT, such as ext4 or XFS.",
+    );
+    [full, missing, cached].into_iter().flatten().collect()
+}

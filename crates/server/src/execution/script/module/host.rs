@@ -242,6 +242,8 @@ impl Host for ModuleHost<'_, '_> {
             return;
         }
         self.with_key(key, |db, key| {
+            // The module may keep a pointer into the value until its command ends.
+            db.load(key);
             if let Some(entry) = db.kind(key).and_then(|_| db.stored_in(db.index(), key)) {
                 visit(entry.value, entry.expires_at);
             }

@@ -1,0 +1,174 @@
+//! Moves values between memory and the tier.
+//!
+//! Such a move is not a write. The key keeps its bucket and its value, so snapshots, watches, indexes
+//! and replicas are not told. Each move happens under the slot's lock, so no value can change between
+//! being copied and being replaced.
+
+use std::collections::BTreeMap;
+
+use slotward_tier::{AppendError, Item, Location, Purpose, Record};
+
+use super::{Db, SampledKey};
+use crate::entry::{Entry, EntryView};
+use crate::hash::Key;
+use crate::keyspace::DbIndex;
+use crate::table::Thin;
+use crate::tiering::{self, SizeRange, Tiering};
+use crate::value::{Str, Value, ValueRef};
+
+impl<'a> Db<'a> {
+    fn tiering(&self) -> &'a dyn Tiering {
+        self.keyspace.tiering().expect("only a keyspace with a tier offloads")
+    }
+
+    /// Where the key's value is, if it is offloaded.
+    #[inline]
+    pub fn offloaded_at(&self, key: &Key<'_>) -> Option<Location> {
+        self.stored_entry(key)?.record().map(Record::location)
+    }
+
+    /// Moves the key's value to the tier, if it is eligible. Returns the memory that this frees.
+    ///
+    /// # Errors
+    /// If the tier has no room for it. Nothing has changed then.
+    pub fn offload(&mut self, key: &Key<'_>) -> Result<usize, AppendError> {
+        self.end_borrow();
+        let tiering = self.tiering();
+        let Some(entry) = self.stored_entry(key) else { return Ok(0) };
+        let Some(form) = tiering::eligible_form(entry, SizeRange::of(tiering), self.now) else {
+            return Ok(0);
+        };
+        if tiering.store().is_busy() {
+            return Err(AppendError::Busy);
+        }
+        let encoded;
+        let value = match entry.value() {
+            ValueRef::String(Str::Bytes(bytes)) => bytes,
+            value => {
+                encoded = tiering.encode(&value);
+                &encoded
+            }
+        };
+        let item = Item { key: key.bytes, expires_at: entry.expires_at(), form, value };
+        let offloaded = entry.with_record(tiering.store().append(Purpose::Offload, &item)?);
+        let freed = entry.memory().saturating_sub(offloaded.view().memory());
+        self.exchange(self.index, key, offloaded);
+        Ok(freed)
+    }
+
+    /// Appends a record again, if a key in any database still refers to it.
+    ///
+    /// # Errors
+    /// If the tier has no room for it. Nothing has changed then.
+    pub fn move_record(&mut self, location: &Location, item: Item<'_>) -> Result<(), AppendError> {
+        self.end_borrow();
+        let key = self.key(item.key);
+        self.assert_held(key.slot);
+        let found = self.keyspace.slots.databases_in(key.slot).into_iter().find_map(|db| {
+            let entry = self.table_at(db, key.slot)?.find(key.hash, key.bytes)?;
+            entry.record()?.is_at(location).then_some((db, entry))
+        });
+        let Some((db, entry)) = found else { return Ok(()) };
+        let item = Item { expires_at: entry.expires_at(), ..item };
+        let moved = entry.with_record(self.tiering().store().append(Purpose::Compaction, &item)?);
+        self.exchange(db, &key, moved);
+        Ok(())
+    }
+
+    /// Replaces a key's entry by one with the same contents, and returns its address.
+    fn exchange(&mut self, db: DbIndex, key: &Key<'_>, new: Entry) -> u64 {
+        let table = self.table_mut(db, key.slot).expect("the key exists");
+        let mut occupied = table.find_mut(key.hash, key.bytes).expect("the key exists");
+        let old = occupied.replace(new);
+        self.count_bytes(db, old.view().memory(), occupied.view().memory());
+        occupied.raw()
+    }
+
+    /// Builds the value of a record. Blocks, unless the record is prefetched.
+    pub(super) fn read_record(&self, record: &Record) -> Value {
+        record.location().read(|item| tiering::decode(self.tiering(), item, self.limits))
+    }
+
+    /// Brings the key's value back into memory, if it is offloaded. Records no access.
+    pub fn load(&mut self, key: &Key<'_>) {
+        self.end_borrow();
+        if self.stored_entry(key).is_some_and(EntryView::is_offloaded) {
+            self.load_entry(key);
+        }
+    }
+
+    /// Like [`Db::load`], for an entry that was just looked up. Returns its new address.
+    #[inline]
+    pub(super) fn resident(&mut self, key: &Key<'_>, raw: u64) -> u64 {
+        // SAFETY: the entry is live; the view is not kept.
+        let is_offloaded = unsafe { <Entry as Thin>::view(raw) }.is_offloaded();
+        if is_offloaded { self.load_entry(key) } else { raw }
+    }
+
+    #[cold]
+    fn load_entry(&mut self, key: &Key<'_>) -> u64 {
+        let entry = self.stored_entry(key).expect("the key exists");
+        let loaded = entry.with_loaded(self.read_record(entry.record().expect("it is offloaded")));
+        self.exchange(self.index, key, loaded)
+    }
+
+    /// Prepares a read of an offloaded key, before the access is recorded: promotes its value if that
+    /// is worthwhile. Returns the entry's address.
+    #[cold]
+    pub(super) fn consider_promotion(&mut self, key: &Key<'_>, raw: u64) -> u64 {
+        // SAFETY: the entry is live; the view is not kept.
+        let sampled = SampledKey::of(unsafe { <Entry as Thin>::view(raw) }, self.clock);
+        if self.tiering().should_promote(&sampled) { self.load_entry(key) } else { raw }
+    }
+
+    /// An entry with the value of a live one: itself, or a temporary copy if it is offloaded.
+    ///
+    /// Reads therefore work without room in memory, and do not have to cause a later write.
+    #[inline]
+    pub(super) fn readable(&mut self, raw: u64) -> EntryView<'_> {
+        // SAFETY: the entry is live, and the borrow does not outlive `&mut self`.
+        let view: EntryView<'_> = unsafe { <Entry as Thin>::view(raw) };
+        if view.is_offloaded() { self.temporary_copy(view) } else { view }
+    }
+
+    #[cold]
+    fn temporary_copy(&mut self, entry: EntryView<'_>) -> EntryView<'_> {
+        let record = entry.record().expect("it is offloaded");
+        if !self.cold().copies.last().is_some_and(|(location, _)| record.is_at(location)) {
+            // One command may read any number of keys. No earlier borrow outlives `&mut self`.
+            self.cold().copies.clear();
+            self.add_copy(entry);
+        }
+        self.cold().copies.last().expect("added above").1.view()
+    }
+
+    fn add_copy(&mut self, entry: EntryView<'_>) {
+        let record = entry.record().expect("it is offloaded");
+        let copy = entry.with_loaded(self.read_record(record));
+        self.cold().copies.push((record.location(), copy));
+    }
+
+    /// The values of several live entries at once.
+    pub(super) fn values_of(&mut self, raws: &[Option<u64>]) -> Vec<Option<ValueRef<'_>>> {
+        // SAFETY: the entries are live, and no borrow outlives `&mut self`.
+        let view = |raw: u64| unsafe { <Entry as Thin>::view(raw) };
+        if let Some(cold) = &mut self.cold {
+            cold.copies.clear();
+        }
+        // A key may be named any number of times.
+        let mut copy_indexes = BTreeMap::new();
+        for &raw in raws.iter().flatten().filter(|raw| view(**raw).is_offloaded()) {
+            let next_index = copy_indexes.len();
+            copy_indexes.entry(raw).or_insert_with(|| {
+                self.add_copy(view(raw));
+                next_index
+            });
+        }
+        let copies = self.cold.as_ref().map_or(&[][..], |cold| &cold.copies);
+        let value = |raw: u64| match copy_indexes.get(&raw) {
+            Some(index) => copies[*index].1.view().value(),
+            None => view(raw).value(),
+        };
+        raws.iter().map(|raw| raw.map(value)).collect()
+    }
+}

@@ -1,0 +1,211 @@
+//! Which values may move to the tier, and how they are encoded there.
+
+use std::sync::Arc;
+
+use slotward_tier::{Item, Record, Selection, Store};
+use slotward_types::UnixMillis;
+
+use crate::db::SampledKey;
+use crate::entry::EntryView;
+use crate::keyspace::{DbIndex, Keyspace};
+use crate::value::{Encoding, EncodingLimits, EntryRef, Kind, Str, StrBuf, Value, ValueRef};
+
+/// Rebuilding a table with more elements would hold its slot for too long.
+const ELEMENTS_MAX: usize = 2047;
+/// A key that expires this soon is not worth a write.
+const TTL_MS_MIN: i64 = 10_000;
+
+/// Whether memory has room for more values.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Room {
+    /// Nothing needs to be offloaded.
+    Ample,
+    /// There is room, but other values are offloaded to keep it.
+    Tight,
+    /// Offloading is about to make room.
+    Soon,
+    /// There is none, and none can be made.
+    None,
+}
+
+/// The node's side of tiering.
+pub trait Tiering: Send + Sync {
+    /// The store.
+    fn store(&self) -> &Store;
+
+    /// The size below which values stay in memory.
+    fn value_bytes_min(&self) -> usize;
+
+    /// Serializes a value other than a string.
+    fn encode(&self, value: &ValueRef<'_>) -> Vec<u8>;
+
+    /// The inverse of [`Tiering::encode`].
+    fn decode(&self, bytes: &[u8], limits: &EncodingLimits) -> Value;
+
+    /// The state of memory.
+    fn room(&self) -> Room;
+
+    /// Whether a read should bring this key's value back into memory.
+    fn should_promote(&self, key: &SampledKey<'_>) -> bool;
+}
+
+/// What an entry remembers about its offloaded value.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Form {
+    pub(crate) kind: Kind,
+    pub(crate) encoding: Encoding,
+    pub(crate) has_encoding_override: bool,
+}
+
+const fn form(kind: Kind, encoding: Encoding) -> Form {
+    Form { kind, encoding, has_encoding_override: false }
+}
+
+/// Every form that can be offloaded. A record stores the index.
+const FORMS: [Form; 13] = [
+    form(Kind::String, Encoding::Raw),
+    form(Kind::String, Encoding::EmbStr),
+    Form { has_encoding_override: true, ..form(Kind::String, Encoding::Raw) },
+    form(Kind::Hash, Encoding::ListPack),
+    form(Kind::Hash, Encoding::HashTable),
+    form(Kind::Json, Encoding::Raw),
+    form(Kind::List, Encoding::ListPack),
+    form(Kind::List, Encoding::QuickList),
+    form(Kind::Set, Encoding::IntSet),
+    form(Kind::Set, Encoding::ListPack),
+    form(Kind::Set, Encoding::HashTable),
+    form(Kind::ZSet, Encoding::ListPack),
+    form(Kind::ZSet, Encoding::SkipList),
+];
+
+impl Form {
+    pub(crate) fn of_record(record: &Record) -> Form {
+        FORMS[usize::from(record.form())]
+    }
+
+    /// Limits under which a hash, set or sorted set stays packed or stays a table, whatever the settings
+    /// are now. That keeps a table's scan cursors valid.
+    fn limits(self, current: &EncodingLimits) -> EncodingLimits {
+        let is_packed = matches!(self.encoding, Encoding::ListPack | Encoding::IntSet);
+        let packed_max = if is_packed { usize::MAX } else { 0 };
+        EncodingLimits {
+            hash_max_listpack_entries: packed_max,
+            hash_max_listpack_value: packed_max,
+            set_max_intset_entries: packed_max,
+            set_max_listpack_entries: packed_max,
+            set_max_listpack_value: packed_max,
+            zset_max_listpack_entries: packed_max,
+            zset_max_listpack_value: packed_max,
+            ..current.clone()
+        }
+    }
+}
+
+/// The sizes of the values that may be offloaded.
+#[derive(Debug, Clone, Copy)]
+pub struct SizeRange {
+    min: usize,
+    max: usize,
+}
+
+impl SizeRange {
+    /// The range that is in effect.
+    pub fn of(tiering: &dyn Tiering) -> SizeRange {
+        let max = tiering.store().geometry().record_bytes_max();
+        SizeRange { min: tiering.value_bytes_min(), max }
+    }
+}
+
+/// The index of the entry's form, if its value may be offloaded.
+pub(crate) fn eligible_form(entry: EntryView<'_>, sizes: SizeRange, now: UnixMillis) -> Option<u8> {
+    // Offloading a value that a snapshot has borrowed would free nothing.
+    if entry.is_offloaded() || entry.is_integer() || entry.is_borrowed() {
+        return None;
+    }
+    let value = entry.value();
+    let is_eligible = (sizes.min..=sizes.max).contains(&value.content_bytes())
+        && entry.expires_at().is_none_or(|at| at.0.saturating_sub(now.0) > TTL_MS_MIN)
+        && value.as_expiring().is_none_or(|members| {
+            members.member_count() <= ELEMENTS_MAX && members.next_expiry().is_none()
+        });
+    if !is_eligible {
+        return None;
+    }
+    let has_encoding_override = entry.holder().has_encoding_override();
+    let form = Form { kind: value.kind(), encoding: entry.encoding(), has_encoding_override };
+    FORMS.iter().position(|known| *known == form).map(|index| index as u8)
+}
+
+/// Builds the value of a record.
+pub(crate) fn decode(tiering: &dyn Tiering, item: Item<'_>, limits: &EncodingLimits) -> Value {
+    match FORMS[usize::from(item.form)] {
+        Form { kind: Kind::String, .. } => Value::String(StrBuf::Bytes(item.value.to_vec())),
+        form => tiering.decode(item.value, &form.limits(limits)),
+    }
+}
+
+/// An offloaded key, as a snapshot receives it.
+#[derive(Clone, Copy)]
+pub struct OffloadedEntry<'a> {
+    /// The key.
+    pub key: &'a [u8],
+    record: &'a Record,
+    expires_at: Option<UnixMillis>,
+}
+
+impl<'a> OffloadedEntry<'a> {
+    pub(crate) fn of(entry: EntryView<'a>) -> Option<OffloadedEntry<'a>> {
+        let record = entry.record()?;
+        Some(OffloadedEntry { key: entry.key(), record, expires_at: entry.expires_at() })
+    }
+}
+
+/// The offloaded keys of a snapshot. Their values stay on disk until it has read them.
+#[derive(Default)]
+pub struct OffloadedEntries(Selection);
+
+impl OffloadedEntries {
+    /// Adds a key, without reading its value.
+    pub fn add(&mut self, db: DbIndex, entry: OffloadedEntry<'_>) {
+        self.0.add(entry.record, db.0, entry.expires_at);
+    }
+
+    /// Reads the keys in file order. Blocks, so the caller must hold no slot.
+    ///
+    /// # Errors
+    /// The first error of `visit`.
+    pub fn read<E>(
+        self,
+        keyspace: &Keyspace,
+        mut visit: impl FnMut(DbIndex, &EntryRef<'_>) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let Some(tiering) = keyspace.tiering() else { return Ok(()) };
+        let limits = EncodingLimits::default();
+        self.0.read(|db, item| {
+            let decoded;
+            let value = if FORMS[usize::from(item.form)].kind == Kind::String {
+                ValueRef::String(Str::Bytes(item.value))
+            } else {
+                decoded = decode(tiering, item, &limits);
+                decoded.as_ref()
+            };
+            visit(DbIndex(db), &EntryRef { key: item.key, value, expires_at: item.expires_at })
+        })
+    }
+}
+
+impl Keyspace {
+    /// Lets values move to a tier.
+    ///
+    /// # Panics
+    /// If the keyspace has one already.
+    pub fn set_tiering(&self, tiering: Arc<dyn Tiering>) {
+        assert!(self.tiering.set(tiering).is_ok(), "the keyspace has a tier already");
+    }
+
+    /// The tier, if there is one.
+    #[inline]
+    pub fn tiering(&self) -> Option<&dyn Tiering> {
+        self.tiering.get().map(|tiering| &**tiering)
+    }
+}

@@ -1,0 +1,107 @@
+//! Finds the offloaded values that commands will need.
+
+use slotward_commands::{CommandId, Flags, parse_integer};
+use slotward_keyspace::{Db, DbIndex, ExpiryPolicy, Key, Locked};
+use slotward_resp::Args;
+use slotward_tier::Location;
+use slotward_types::{Slot, UnixMillis};
+
+use crate::execution::call::Exec;
+use crate::node::Node;
+use crate::node::live::LiveSettings;
+
+/// A slot that stays locked for this many attempts is skipped. Its holder may be a long script.
+const LOCK_ATTEMPTS: usize = 64;
+
+/// Locks a slot if it is free, or becomes free at once.
+pub(super) fn lock_briefly(node: &Node, slot: Slot) -> Option<Locked<'static>> {
+    let attempt = |_| {
+        std::hint::spin_loop();
+        node.keyspace.try_lock(slot)
+    };
+    node.keyspace.try_lock(slot).or_else(|| (0..LOCK_ATTEMPTS).find_map(attempt)).map(Locked::from)
+}
+
+/// A view for moving values, which must not expire keys.
+pub(super) fn view<'a>(
+    node: &Node,
+    live: &'a LiveSettings,
+    locked: &'a mut Locked<'static>,
+    db: DbIndex,
+    now: UnixMillis,
+) -> Db<'a> {
+    Db::new(node.keyspace, locked, db, now, ExpiryPolicy::Ignore, &live.data.limits)
+}
+
+/// Collects the records of commands' declared keys. Its user is inside the barrier.
+pub(super) struct Lookup<'a> {
+    node: &'a Node,
+    live: &'a LiveSettings,
+    /// The slots that the user holds. Others are locked one at a time.
+    locked: &'a mut Locked<'static>,
+    pub(super) db: DbIndex,
+    locations: Vec<Location>,
+    /// The size of the records, counting repeated ones again.
+    pub(super) bytes: usize,
+}
+
+impl<'a> Lookup<'a> {
+    pub(super) fn new(
+        node: &'a Node,
+        live: &'a LiveSettings,
+        locked: &'a mut Locked<'static>,
+        db: DbIndex,
+    ) -> Lookup<'a> {
+        Lookup { node, live, locked, db, locations: Vec::new(), bytes: 0 }
+    }
+
+    pub(super) fn add_key(&mut self, key: &Key<'_>) {
+        let find = |locked: &mut Locked<'static>| {
+            view(self.node, self.live, locked, self.db, UnixMillis(0)).offloaded_at(key)
+        };
+        let location = match self.locked.holds(key.slot) {
+            true => find(self.locked),
+            false => lock_briefly(self.node, key.slot).and_then(|mut locked| find(&mut locked)),
+        };
+        self.bytes += location.as_ref().map_or(0, Location::bytes);
+        self.locations.extend(location);
+    }
+
+    /// Adds a command's keys, if it needs their values. Follows `SELECT`.
+    pub(super) fn add_command(&mut self, id: CommandId, argv: Args<'_>) {
+        let node = self.node;
+        let registry = node.commands.registry();
+        let row = registry.command(id);
+        let info = node.commands.info(id);
+        if matches!(info.exec, Exec::Node(_)) && !info.flags.contains(Flags::WRITE) {
+            if row.name == "select" {
+                self.select(argv);
+            }
+            return;
+        }
+        let mut indexes = Vec::new();
+        // The handler reports invalid key arguments.
+        if row.needs_values(argv) && registry.key_indexes(id, argv, &mut indexes).is_ok() {
+            for key in indexes.into_iter().filter_map(|index| argv.get(index)) {
+                self.add_key(&node.keyspace.key(key));
+            }
+        }
+    }
+
+    fn select(&mut self, argv: Args<'_>) {
+        let number = argv.get(1).and_then(parse_integer).and_then(|db| u16::try_from(db).ok());
+        if let Some(db) = number.filter(|db| *db < self.node.keyspace.databases()) {
+            self.db = DbIndex(db);
+        }
+    }
+
+    /// The distinct records.
+    #[inline]
+    pub(super) fn finish(mut self) -> Vec<Location> {
+        if self.locations.len() > 1 {
+            self.locations.sort_unstable_by_key(Location::id);
+            self.locations.dedup_by_key(|location| location.id());
+        }
+        self.locations
+    }
+}

@@ -1,0 +1,34 @@
+//! Tiered storage: offloads values, loads them for commands, and compacts the tier.
+//!
+//! See docs/internals/tiering.md.
+//!
+//! **Invariant:** a command's result never depends on whether its values were prefetched. The keyspace
+//! reads any that were not, at the cost of blocking its thread.
+
+mod clients;
+mod compactor;
+mod lookup;
+mod offloader;
+mod streams;
+
+use std::sync::Arc;
+
+use crate::node::Node;
+
+pub(crate) use clients::{Loads, prefetch_keys, wait_for_room, wait_for_values};
+pub(crate) use streams::prepare_to_apply;
+
+/// Opens the tier and starts its threads, if there is a `tier-dir`.
+pub(crate) fn start(node: &Arc<Node>) -> anyhow::Result<()> {
+    node.open_tier()?;
+    if node.tier().is_none() {
+        return Ok(());
+    }
+    let spawn = |name: &str, run: fn(&Node)| {
+        let node = node.clone();
+        std::thread::Builder::new().name(name.into()).spawn(move || run(&node))
+    };
+    spawn("tier-offload", offloader::run)?;
+    spawn("tier-compact", compactor::run)?;
+    Ok(())
+}

@@ -1,0 +1,81 @@
+//! Moves values to the tier while a data set larger than memory is loaded.
+//!
+//! A snapshot begins with the values that were in memory, so those stay there. The thread that
+//! usually offloads cannot tell them apart, nor reach the keyspace of a full sync.
+
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use slotward_keyspace::{
+    Db, DbIndex, ExpiryPolicy, Key, Keyspace, Locked, Room, Sampler, SizeRange, Tiering,
+};
+use slotward_tier::AppendError;
+
+use crate::node::live::LiveSettings;
+use crate::platform::clock;
+
+const DISK_WAIT: Duration = Duration::from_millis(1);
+/// Keys sampled after a batch of the loader: enough to find the few values among many keys.
+const SAMPLED_KEYS: usize = 1024;
+
+pub(super) struct Spill<'l> {
+    keyspace: &'l Keyspace,
+    tiering: &'l dyn Tiering,
+    live: &'l LiveSettings,
+    sampler: Mutex<Sampler>,
+}
+
+impl<'l> Spill<'l> {
+    /// Returns `None` without a tier.
+    pub(super) fn new(keyspace: &'l Keyspace, live: &'l LiveSettings) -> Option<Spill<'l>> {
+        let sampler = Mutex::new(Sampler::new(0, false));
+        Some(Spill { keyspace, tiering: keyspace.tiering()?, live, sampler })
+    }
+
+    /// Whether further values belong in the tier.
+    pub(super) fn is_needed(&self) -> bool {
+        self.tiering.room() != Room::Ample
+    }
+
+    /// Offloads a key, and waits for the disk if necessary. The caller holds no slot.
+    pub(super) fn offload(&self, db: DbIndex, key: &Key<'_>, is_stopped: &dyn Fn() -> bool) {
+        let attempt = || {
+            let mut locked = Locked::from(self.keyspace.lock_blocking(key.slot));
+            let now = clock::unix_now();
+            let limits = &self.live.data.limits;
+            Db::new(self.keyspace, &mut locked, db, now, ExpiryPolicy::Ignore, limits).offload(key)
+        };
+        // In a full tier, the value stays in memory: loading ignores `maxmemory`.
+        while is_wait(self.tiering, attempt()) && !is_stopped() {
+            std::thread::sleep(DISK_WAIT);
+        }
+    }
+
+    /// Offloads values that were loaded earlier, once the later keys need their memory.
+    pub(super) fn make_room_for_keys(&self, is_stopped: &dyn Fn() -> bool) {
+        let is_needed = || matches!(self.tiering.room(), Room::Soon | Room::None);
+        if !is_needed() || self.tiering.store().is_full() {
+            return;
+        }
+        let sizes = SizeRange::of(self.tiering);
+        let now = clock::unix_now();
+        let mut victims = Vec::new();
+        self.sampler.lock().sample(self.keyspace, now, (SAMPLED_KEYS, true), |handle, key| {
+            if key.can_offload(sizes, now) {
+                victims.push((handle.db, key.key.to_vec()));
+            }
+        });
+        for (db, key) in victims.into_iter().take_while(|_| is_needed()) {
+            self.offload(db, &self.keyspace.key(&key), is_stopped);
+        }
+    }
+}
+
+/// Whether an attempt will succeed later. Compaction may be freeing the space of the old data set.
+fn is_wait(tiering: &dyn Tiering, outcome: Result<usize, AppendError>) -> bool {
+    match outcome {
+        Err(AppendError::Busy) => true,
+        Err(AppendError::Full) => tiering.room() == Room::Soon,
+        Ok(_) | Err(AppendError::TooLarge) => false,
+    }
+}

@@ -1,0 +1,217 @@
+//! The tier's file, and the threads that wait for it.
+//!
+//! Reads use `pread` with `O_DIRECT`, because containers often forbid `io_uring`, and count the page
+//! cache as memory.
+
+use std::collections::VecDeque;
+use std::fs::{self, File, OpenOptions, TryLockError};
+use std::io;
+use std::ops::Range;
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use anyhow::bail;
+use parking_lot::{Condvar, Mutex};
+use rustix::fs::{FallocateFlags, OFlags, fallocate, fcntl_getfl, fcntl_setfl};
+use rustix::io::Errno;
+use slotward_config::Settings;
+use slotward_tier::{Device, PAGE_BYTES, ReadRequest};
+
+use super::Tier;
+use crate::platform::threads::{Wakeup, pin_to_cpus};
+use crate::services::disk_health::{DiskHealth, DiskUser};
+
+/// The smallest logical block size of a disk.
+const SECTOR_BYTES: usize = 512;
+/// The delay before a failed write or allocation is tried again.
+const RETRY_DELAY: Duration = Duration::from_millis(250);
+
+pub(super) struct TierFile {
+    file: File,
+    path: PathBuf,
+    pub(super) is_direct: bool,
+    read_alignment: usize,
+    requests: Mutex<VecDeque<ReadRequest>>,
+    on_request: Condvar,
+    writer: Wakeup,
+    reads: Arc<DiskUser>,
+    pub(super) writes: Arc<DiskUser>,
+}
+
+impl TierFile {
+    /// Creates the file, or empties that of an earlier run. Nothing else in the directory is touched.
+    pub(super) fn create(settings: &Settings, disk: &DiskHealth) -> anyhow::Result<Arc<TierFile>> {
+        fs::create_dir_all(&settings.tier_dir)?;
+        // `CONFIG SET dir` changes what a relative path means.
+        let path = Path::new(&settings.tier_dir)
+            .canonicalize()?
+            .join(format!("slotward-tier-{}", settings.own_port()));
+        let mut options = OpenOptions::new();
+        options.read(true).write(true).create(true).truncate(false).mode(0o600);
+        let file = options.custom_flags(libc::O_NOFOLLOW).open(&path)?;
+        if let Err(TryLockError::WouldBlock) = file.try_lock() {
+            bail!("another node uses {}", path.display());
+        }
+        file.set_len(0)?;
+        let direct_alignment = enable_direct_io(&file)?;
+        if direct_alignment.is_none() {
+            tracing::warn!(
+                "The file system of tier-dir does not support O_DIRECT, so offloaded values also \
+                 use the page cache"
+            );
+        }
+        Ok(Arc::new(TierFile {
+            file,
+            path,
+            is_direct: direct_alignment.is_some(),
+            read_alignment: direct_alignment.unwrap_or(1),
+            requests: Mutex::default(),
+            on_request: Condvar::new(),
+            writer: Wakeup::default(),
+            reads: disk.add_tier_reader(),
+            writes: disk.tier.clone(),
+        }))
+    }
+
+    pub(super) fn remove(&self) {
+        if let Err(error) = self.writes.watch(|| fs::remove_file(&self.path)) {
+            tracing::warn!("cannot delete {}: {error}", self.path.display());
+        }
+    }
+
+    fn next_request(&self) -> ReadRequest {
+        let mut requests = self.requests.lock();
+        loop {
+            match requests.pop_front() {
+                Some(request) => return request,
+                None => self.on_request.wait(&mut requests),
+            }
+        }
+    }
+}
+
+/// Switches to direct I/O if that works, and returns the alignment that reads then need.
+fn enable_direct_io(file: &File) -> io::Result<Option<usize>> {
+    #[repr(align(4096))]
+    struct Page([u8; PAGE_BYTES]);
+    let mut page = Page([0; PAGE_BYTES]);
+    let flags = fcntl_getfl(file)?;
+    if fcntl_setfl(file, flags | OFlags::DIRECT).is_err() {
+        return Ok(None);
+    }
+    match file.write_all_at(&page.0, 0) {
+        Err(error) if error.kind() == io::ErrorKind::InvalidInput => {
+            fcntl_setfl(file, flags)?;
+            return Ok(None);
+        }
+        // A node must start on a full disk, and use it once there is room.
+        Err(error) if error.kind() == io::ErrorKind::StorageFull => return Ok(Some(PAGE_BYTES)),
+        outcome => outcome?,
+    }
+    let sector = file.read_exact_at(&mut page.0[..SECTOR_BYTES], SECTOR_BYTES as u64);
+    Ok(Some(if sector.is_ok() { SECTOR_BYTES } else { PAGE_BYTES }))
+}
+
+impl Device for TierFile {
+    fn read_alignment(&self) -> usize {
+        self.read_alignment
+    }
+
+    fn read_at(&self, buffer: &mut [u8], position: u64) -> io::Result<()> {
+        self.reads.watch(|| self.file.read_exact_at(buffer, position))
+    }
+
+    fn write_at(&self, bytes: &[u8], position: u64) -> io::Result<()> {
+        self.writes.write(|| self.file.write_all_at(bytes, position))
+    }
+
+    fn allocate(&self, range: Range<u64>) -> io::Result<()> {
+        let len = range.end - range.start;
+        let reserve = || fallocate(&self.file, FallocateFlags::empty(), range.start, len);
+        match self.writes.watch(reserve) {
+            // On such a file system, a full disk shows only when a write fails.
+            Err(Errno::OPNOTSUPP) => Ok(()),
+            outcome => Ok(outcome?),
+        }
+    }
+
+    fn release(&self, range: Range<u64>) {
+        let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
+        let len = range.end - range.start;
+        // Space that cannot be released is still reused.
+        let _result = self.writes.watch(|| fallocate(&self.file, flags, range.start, len));
+    }
+
+    fn submit(&self, request: ReadRequest) {
+        self.requests.lock().push_back(request);
+        self.on_request.notify_one();
+    }
+
+    fn wake_writer(&self) {
+        self.writer.notify();
+    }
+
+    fn fail(&self, cause: &str) -> ! {
+        tracing::error!(
+            event = "tier-failed",
+            advice = "replace the disk of tier-dir; a replica, the AOF or a snapshot has the data",
+            "exiting, because a value in {} is lost: {cause}",
+            self.path.display()
+        );
+        std::process::exit(1)
+    }
+}
+
+pub(super) fn start_threads(
+    tier: &Arc<Tier>,
+    settings: &Settings,
+    disk: &DiskHealth,
+) -> io::Result<()> {
+    for _ in 0..settings.tier_threads {
+        let file = tier.file.clone();
+        let cpus = settings.bio_cpulist.clone();
+        // Each thread is watched on its own, so that other reads cannot hide one that hangs.
+        let user = disk.add_tier_reader();
+        std::thread::Builder::new().name("tier-read".into()).spawn(move || {
+            pin_to_cpus(&cpus);
+            loop {
+                let request = file.next_request();
+                user.watch(|| request.perform());
+            }
+        })?;
+    }
+    let tier = tier.clone();
+    let cpus = settings.bio_cpulist.clone();
+    std::thread::Builder::new().name("tier-write".into()).spawn(move || {
+        pin_to_cpus(&cpus);
+        run_writer(&tier);
+    })?;
+    Ok(())
+}
+
+fn run_writer(tier: &Tier) {
+    let path = tier.file.path.display();
+    let mut allocation_failed_at: Option<Instant> = None;
+    loop {
+        if allocation_failed_at.is_none_or(|at| at.elapsed() >= RETRY_DELAY) {
+            let outcome = tier.store.maintain_space();
+            if let (Err(error), None) = (&outcome, allocation_failed_at) {
+                tracing::warn!("{path} cannot grow: {error}");
+            }
+            allocation_failed_at = outcome.is_err().then(Instant::now);
+        }
+        let was_failing = tier.has_write_error();
+        match tier.store.write_next() {
+            Ok(true) => tier.wakeup.notify(),
+            Ok(false) => _ = tier.file.writer.wait(allocation_failed_at.map(|_| RETRY_DELAY)),
+            Err(error) => {
+                if !was_failing {
+                    tracing::error!("cannot write {path}, so values stay in memory: {error}");
+                }
+                std::thread::sleep(RETRY_DELAY);
+            }
+        }
+    }
+}

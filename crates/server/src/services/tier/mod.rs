@@ -1,0 +1,184 @@
+//! A node's tier: its store, and the state that workers share with the threads that fill it.
+//!
+//! `execution::tier` offloads, loads and compacts.
+
+mod file;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
+
+use anyhow::Context;
+use slotward_config::Settings;
+use slotward_encryption::EphemeralCipher;
+use slotward_keyspace::SampledKey;
+use slotward_tier::{Geometry, Location, Prefetch, Store};
+use tokio::sync::Semaphore;
+
+use crate::platform::threads::Wakeup;
+use crate::services::disk_health::DiskHealth;
+use file::TierFile;
+
+/// The default `tier-size`: ten times the data, at a space amplification of 2.
+const CAPACITY_PER_MAXMEMORY: u64 = 20;
+const DEFAULT_CAPACITY_BYTES_MIN: u64 = 256 << 20;
+
+/// For commands that load up to this many bytes, how many may do so at once. That bounds memory, and
+/// keeps a large command from delaying small ones.
+const LANES: [(usize, usize); 3] = [(64 << 10, 128), (4 << 20, 4), (usize::MAX, 1)];
+/// The reads that one command may have in the queue, so that those of others get their turn.
+const QUEUED_READS_MAX: usize = 32;
+
+/// What happens when memory reaches `maxmemory`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum TierStatus {
+    /// Values are offloaded, and writers wait for that.
+    Working,
+    /// The tier has no room, so `maxmemory-policy` applies.
+    Full,
+    /// Memory holds next to nothing that can be offloaded, so `maxmemory-policy` applies.
+    Exhausted,
+    /// The disk fails or hangs. Writes are refused. Nothing is evicted, since the deletions would
+    /// reach the healthy replica that is about to take over.
+    Stalled,
+}
+
+impl TierStatus {
+    const ALL: [TierStatus; 4] =
+        [TierStatus::Working, TierStatus::Full, TierStatus::Exhausted, TierStatus::Stalled];
+
+    /// Its name in `INFO`.
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            TierStatus::Working => "ok",
+            TierStatus::Full => "full",
+            TierStatus::Exhausted => "exhausted",
+            TierStatus::Stalled => "stalled",
+        }
+    }
+}
+
+/// The tier of a node.
+pub(crate) struct Tier {
+    pub(crate) store: Store,
+    file: Arc<TierFile>,
+    status: AtomicU8,
+    /// Wakes the thread that offloads.
+    pub(crate) wakeup: Wakeup,
+    /// A read promotes a value whose [`score`] is at most this.
+    pub(crate) promotion_score: AtomicU64,
+    /// Whether evicting offloaded keys would free neither enough memory nor any disk space.
+    pub(crate) spares_offloaded: AtomicBool,
+    /// Eviction pauses once the offloaded values are down to this size, until the tier has been
+    /// judged again. It would otherwise outrun the compaction that makes it unnecessary.
+    pub(crate) eviction_floor_bytes: AtomicU64,
+    /// Whether a read has been pending for `disk-timeout-ms`.
+    pub(crate) is_read_hung: AtomicBool,
+    lanes: [Semaphore; LANES.len()],
+    /// Commands that have waited for values, and for memory.
+    pub(crate) load_waits: AtomicU64,
+    pub(crate) room_waits: AtomicU64,
+}
+
+/// The disk space that the tier may use.
+pub(crate) fn capacity_bytes(settings: &Settings, maxmemory: u64) -> u64 {
+    match settings.tier_size {
+        0 => maxmemory.saturating_mul(CAPACITY_PER_MAXMEMORY).max(DEFAULT_CAPACITY_BYTES_MIN),
+        bytes => bytes,
+    }
+}
+
+/// Higher scores are offloaded first. The access rule in effect leaves one of the terms constant.
+pub(crate) fn score(key: &SampledKey<'_>) -> u64 {
+    u64::from(key.idle_seconds) + u64::from(u8::MAX - key.lfu_count)
+}
+
+impl Tier {
+    /// Creates an empty tier in `tier-dir`, and starts the threads that read and write its file.
+    pub(crate) fn open(
+        settings: &Settings,
+        maxmemory: u64,
+        disk: &DiskHealth,
+    ) -> anyhow::Result<Arc<Tier>> {
+        let file = TierFile::create(settings, disk)
+            .with_context(|| format!("cannot use the tier-dir '{}'", settings.tier_dir))?;
+        let capacity = capacity_bytes(settings, maxmemory);
+        let geometry = Geometry::new(capacity, maxmemory);
+        let tier = Arc::new(Tier {
+            store: Store::new(file.clone(), Box::new(EphemeralCipher::new()?), geometry, capacity),
+            file,
+            status: AtomicU8::new(TierStatus::Working as u8),
+            wakeup: Wakeup::default(),
+            promotion_score: AtomicU64::new(u64::MAX),
+            spares_offloaded: AtomicBool::new(false),
+            eviction_floor_bytes: AtomicU64::new(0),
+            is_read_hung: AtomicBool::new(false),
+            lanes: LANES.map(|(_, commands)| Semaphore::new(commands)),
+            load_waits: AtomicU64::new(0),
+            room_waits: AtomicU64::new(0),
+        });
+        file::start_threads(&tier, settings, disk).context("cannot start the tier's threads")?;
+        Ok(tier)
+    }
+
+    #[inline]
+    pub(crate) fn status(&self) -> TierStatus {
+        TierStatus::ALL[usize::from(self.status.load(Ordering::Relaxed))]
+    }
+
+    pub(crate) fn set_status(&self, status: TierStatus) {
+        if status == self.status() {
+            return;
+        }
+        self.status.store(status as u8, Ordering::Relaxed);
+        if status == TierStatus::Stalled {
+            tracing::error!(
+                event = "tier-stalled",
+                advice = "check the disk of tier-dir; the node recovers by itself once it works",
+                "values cannot be offloaded, so writes are refused at maxmemory"
+            );
+        }
+    }
+
+    /// Whether the last write has failed.
+    pub(crate) fn has_write_error(&self) -> bool {
+        self.file.writes.fault().is_some()
+    }
+
+    /// Whether the file bypasses the page cache.
+    pub(crate) fn is_direct(&self) -> bool {
+        self.file.is_direct
+    }
+
+    /// The size up to which loading more than `bytes` makes a command wait no longer for its turn.
+    pub(crate) fn lane_bytes(bytes: usize) -> usize {
+        LANES
+            .iter()
+            .map(|(max, _)| *max)
+            .find(|max| bytes <= *max && *max < usize::MAX)
+            .unwrap_or(0)
+    }
+
+    /// Reads these records. They stay in memory until the result is dropped.
+    pub(crate) async fn prefetch(&self, locations: &[Location]) -> Vec<Prefetch> {
+        let bytes: usize = locations.iter().map(Location::bytes).sum();
+        let lane = LANES.iter().position(|(max, _)| bytes <= *max).expect("the last has no limit");
+        // The caller runs its command as soon as this returns, which frees the memory.
+        let _permit = self.lanes[lane].acquire().await;
+        let mut reads = Vec::with_capacity(locations.len());
+        for location in locations {
+            if let Some(oldest) = reads.len().checked_sub(QUEUED_READS_MAX) {
+                (&mut reads[oldest]).await;
+            }
+            reads.push(location.prefetch());
+        }
+        for read in &mut reads {
+            read.await;
+        }
+        reads
+    }
+
+    /// Deletes the file. Values stay readable until the process exits.
+    pub(crate) fn remove_file(&self) {
+        self.file.remove();
+    }
+}

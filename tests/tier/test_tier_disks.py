@@ -1,0 +1,220 @@
+"""Tiers that are full, and whose disks are slow, hang, fail or return wrong bytes."""
+
+import select
+
+import pytest
+
+from support import harness, proxy, tier
+from support.command_table import Client
+from support.disks import Disk
+from support.harness import eventually
+from support.resp import Error
+from support.shards import pair
+from support.tier import FILE, MIB, read_command, tier_info, tiered, value
+
+QUICK = ("--disk-timeout-ms", 2000)
+KEYS = 9000
+
+
+def has_reply(client):
+    return bool(select.select([client.socket], [], [], 0)[0])
+
+
+def on_disk(node):
+    """Numbers whose values are on the disk: a later write has pushed them out of the buffers."""
+    numbers = tier.offloaded(node, range(KEYS))
+    assert tier.write(Client(node), range(KEYS, KEYS + 1000)) == []
+    eventually(lambda: not tier_info(node)["queued_bytes"], "the writes")
+    return [n for n in numbers if n % 10]
+
+
+@pytest.fixture
+def start_faulty(folder):
+    nodes = []
+
+    def start(*options):
+        nodes.append(node := harness.node(folder, *tiered(), *options))
+        node.disk = Disk(node, only_file=FILE)
+        return node.start()
+
+    yield start
+    for node in nodes:
+        node.kill()
+    harness.assert_no_panic(nodes)
+
+
+def test_a_read_delays_only_its_client(start_faulty):
+    node = start_faulty("--io-threads", 1, "--disk-timeout-ms", 0)
+    client = tier.fill(node, KEYS)
+    first, second, third, *_ = on_disk(node)
+    node.disk.break_down("hung")
+    waiting = [Client(node) for _ in range(3)]
+    waiting[0].send_all([read_command(first)])
+    waiting[1].send_all([["EVAL", "return redis.call('GET', KEYS[1])", 1, f"key:{second}"]])
+    waiting[2].pipeline([["MULTI"], read_command(third)])
+    waiting[2].send_all([["EXEC"]])
+    eventually(lambda: tier_info(node)["load_waits"] == 3, "the commands to park")
+
+    # Neither the worker, the slots nor the barrier are held.
+    assert client.pipeline([["SET", f"key:{first}", "new"], ["EXISTS", f"key:{second}"], ["SWAPDB", 1, 2]])[1] == 1
+    assert not any(map(has_reply, waiting))
+    node.disk.repair()
+    assert [one.read() for one in waiting] == [b"new", value(second), [value(third)]]
+
+
+def test_a_read_delays_no_other_client_of_a_proxy_port_or_replica(folder):
+    options = tiered(24, "--io-threads", 1, "--disk-timeout-ms", 0)
+    group = harness.PlainGroup(folder, nodes=2, options=options)
+    cluster = harness.Cluster(folder, masters=2, replicas=0, options=options)
+    disks = {node: Disk(node, only_file=FILE) for node in group.nodes + cluster.nodes}
+    with proxy.running(cluster):
+        owner, entry = cluster.master_of("{b}"), cluster.master_of("{a}")
+        slow, other = proxy.primary(entry), proxy.primary(entry)
+        assert tier.write(slow, range(KEYS), prefix=b"{b}") == []
+        other.check("SET", "{b}hot", 1)
+        disks[owner].break_down("hung")
+        slow.send_all([read_command(n, b"{b}") for n in range(50)])
+        eventually(lambda: tier_info(owner)["load_waits"], "the command to park")
+        assert other.call("GET", "{b}hot") == b"1"
+        disks[owner].repair()
+        assert [slow.read() for _ in range(50)] == [value(n) for n in range(50)]
+    with proxy.running(group):
+        master, replica = pair(group)
+        client = tier.fill(master, KEYS)
+        client.check("SET", "hot", 1)
+        master.wait_replicated(1)
+        disks[replica].break_down("hung")
+        client.pipeline([["APPEND", f"key:{n}", "!"] for n in tier.offloaded(replica, range(1, KEYS, 10))])
+        eventually(lambda: tier_info(replica)["reads"], "the stream to wait")
+        assert replica.call("GET", "hot") == "1" and replica.call("BGSAVE")
+        disks[replica].repair()
+        tier.wait_same(master, replica)
+
+
+def test_a_slow_disk_delays_writers_and_evicts_nothing(start_faulty):
+    node = start_faulty("--maxmemory-policy", "allkeys-lru")
+    node.disk.delay_transfers(40)
+    client = tier.fill(node, KEYS)
+    assert tier_info(node)["write_waits"] > 0 and node.info("stats")["evicted_keys"] == 0
+    assert node.info("memory")["used_memory_peak"] < 28 * MIB
+    node.disk.repair()
+    tier.check(client, range(KEYS))
+
+
+def test_a_full_tier_refuses_writes_until_deletions_make_room(start_node):
+    node = start_node(*tiered(24, "--tier-size", "32mb"))
+    client = Client(node)
+    refused = set(tier.write(client, range(16_000)))
+    stored = [n for n in range(16_000) if n not in refused]
+    assert len(stored) > 10_000 and refused and tier_info(node)["status"] == "full"
+    tier.check(client, stored)
+
+    client.pipeline([["DEL", f"key:{n}"] for n in stored[::2]])
+    eventually(lambda: tier_info(node)["status"] == "ok", "compaction")
+    assert tier.write(client, range(20_000, 23_000)) == []
+    tier.check(client, [*stored[1::2], *range(20_000, 23_000)])
+    assert tier_info(node)["disk_bytes"] <= 32 * MIB
+
+
+def test_a_full_cache_evicts_no_more_than_it_must(start_node):
+    node = start_node(*tiered(24, "--tier-size", "32mb", "--maxmemory-policy", "allkeys-lru"))
+    client, sizes = Client(node), []
+    for start in range(0, 24_000, 1000):
+        assert tier.write(client, range(start, start + 1000)) == []
+        sizes.append(client.call("DBSIZE"))
+    assert node.info("stats")["evicted_keys"] > 0 and min(sizes[12:]) > 7000, sizes
+    client.check("CONFIG", "SET", "maxmemory", "16mb")
+    eventually(lambda: node.info("memory")["used_memory"] < 17 * MIB, "eviction")
+    assert client.call("DBSIZE") > 6000
+
+
+def test_a_large_read_evicts_nothing(start_faulty):
+    node = start_faulty("--maxmemory-policy", "allkeys-lru")
+    client, writer = tier.fill(node, 600, size=100_000), Client(node)
+    node.disk.delay_transfers(10)
+    client.pipeline([["MULTI"], *(["STRLEN", f"key:{n}"] for n in range(600) if n % 10)])
+    client.send_all([["EXEC"]])
+    while not has_reply(client):
+        writer.check("INCR", "counter")
+    assert client.read() == [100_000] * 540 and node.info("stats")["evicted_keys"] == 0
+
+
+def test_values_that_cannot_be_offloaded_do_not_evict_those_that_are(start_node):
+    node = start_node(*tiered(24, "--maxmemory-policy", "allkeys-lru"))
+    client = tier.fill(node, 2000)
+    for number in range(10):
+        client.check("SETRANGE", f"large:{number}", 4_500_000, "x")
+    eventually(lambda: node.info("stats")["evicted_keys"] > 3, "eviction")
+    tier.check(client, range(2000))
+
+
+def test_a_cache_takes_writes_while_a_snapshot_holds_the_tier(start_node):
+    node = start_node(*tiered(24, "--tier-size", "32mb", "--maxmemory-policy", "allkeys-lru"))
+    client = tier.fill(node, 11_000)
+    client.check("CONFIG", "SET", "rdb-key-save-delay", 100_000)
+    client.check("BGSAVE")
+    client.pipeline([["DEL", f"key:{n}"] for n in range(11_000)])
+    assert tier.write(client, range(20_000, 29_000)) == [] and tier_info(node)["status"] != "stalled"
+
+
+def test_the_policy_applies_if_nothing_can_be_offloaded(start_node):
+    node = start_node(*tiered(24, "--tier-value-min", "1mb"))
+    client = Client(node)
+    assert tier.write(client, range(7000)) and tier_info(node)["status"] == "exhausted"
+    client.check("CONFIG", "SET", "tier-value-min", 256)
+    eventually(lambda: tier_info(node)["status"] == "ok", "offloading")
+    assert tier.write(client, range(7000)) == []
+
+
+@pytest.mark.parametrize("fault", ["hung", "failing"])
+def test_a_broken_disk_refuses_writes_and_loses_nothing(start_faulty, fault):
+    node = start_faulty(*QUICK, "--maxmemory-policy", "allkeys-lru")
+    client = tier.fill(node, KEYS)
+    number = on_disk(node)[0]
+    node.disk.break_down(fault)
+    refused = set(tier.write(client, range(20_000, 23_000)))
+    assert refused and tier_info(node)["status"] == "stalled" and node.info("stats")["evicted_keys"] == 0
+    eventually(lambda: node.info("persistence")["slotward_disk_status"] == fault, "the verdict")
+    if fault == "hung":
+        reply = client.call(*read_command(number))
+        assert isinstance(reply, Error) and b"tier-dir does not respond" in reply
+
+    node.disk.repair()
+    eventually(lambda: tier_info(node)["status"] == "ok", "the recovery")
+    eventually(lambda: node.info("persistence")["slotward_disk_status"] == "ok", "the verdict")
+    tier.check(client, [*range(KEYS), *(n for n in range(20_000, 23_000) if n not in refused)])
+
+
+def test_a_node_stops_beside_a_hung_disk(start_faulty):
+    node = start_faulty(*QUICK)
+    client = tier.fill(node, KEYS)
+    number = on_disk(node)[0]
+    node.disk.break_down("hung")
+    client.send_all([read_command(number)])
+    eventually(lambda: tier_info(node)["load_waits"], "the command to park")
+    node.stop()
+
+
+@pytest.mark.parametrize("fault", ["hung", "failing", "damaged"])
+def test_a_replica_takes_over_from_a_broken_tier(folder, fault):
+    group = harness.PlainGroup(folder, nodes=2, options=tiered(24, *QUICK))
+    disks = {node: Disk(node, only_file=FILE) for node in group.nodes}
+    try:
+        master, replica = pair(group.start())
+        client = tier.fill(master, KEYS)
+        number = on_disk(master)[0]
+        master.wait_replicated(1)
+        eventually(group.promotable, "the replica to be in sync")
+        if fault == "damaged":
+            with open(master.folder / "tier" / f"{FILE}{master.port}", "r+b") as file:
+                file.write(b"\xff" * 32 * MIB)
+        else:
+            disks[master].break_down(fault)
+        client.send_all([read_command(number)])
+        eventually(lambda: group.master_port() == replica.port and replica.call("SET", "after", 1), "the failover")
+        tier.check(Client(replica), range(KEYS))
+        if fault != "hung":
+            assert master.process.wait() == 1 and "is lost" in master.log
+    finally:
+        group.kill()
+        harness.assert_no_panic(group.nodes)
