@@ -129,6 +129,18 @@ def attributes(reply):
     return {name: None if text in (b"", ("null",)) else text for name, text in pairs}
 
 
+def drops_claim_later(ours, theirs):
+    """Whether only the two numbers of CLAIM are missing, in streams that follow a read of the history."""
+    ours, theirs = (reply[1] if isinstance(reply, tuple) and reply[0] == "map" else reply for reply in (ours, theirs))
+    if not (isinstance(ours, list) and isinstance(theirs, list)):
+        return False
+    expected, follows_history = [], False
+    for key, entries in ours:
+        expected.append([key, [entry[:2] for entry in entries] if follows_history else entries])
+        follows_history |= all(len(entry) == 2 for entry in entries)
+    return expected == [list(stream) for stream in theirs]
+
+
 # Differences that are known and meant: (peers, command, are these replies it, why). "SETBIT … OBJECT" is an
 # OBJECT of a key that a SETBIT was about before. The reasons are the lines of "Replies that differ" in
 # docs/reference/compatibility.md.
@@ -245,6 +257,8 @@ EXPLAINED = [
      "VRANGE from + or up to - returns no elements, where Redis returns an error."),
     (("redis-8.8",), "XREAD", lambda ours, theirs: isinstance(ours, Error) and is_error(theirs, b"CROSSSLOT"),
      "XREAD with fewer ids than keys reports that before it checks the slots, as in Redis 8.2."),
+    (("redis-8.8",), "XREADGROUP", drops_claim_later,
+     "XREADGROUP applies CLAIM to each stream with the ID >. Redis ignores it after a stream with another ID."),
     (("redis-8.8",), "AR", lambda ours, theirs: is_error(ours, b"regular expression"),
      "ARGREP refuses a regular expression that begins with a repetition."),
     (("redis-8.8",), "AROP", lambda ours, theirs: isinstance(ours, bytes) and isinstance(theirs, bytes)
