@@ -2,6 +2,7 @@
 
 import hashlib
 import random
+import select
 
 from support.command_table import DEBUG, Client
 from support.harness import eventually
@@ -10,6 +11,9 @@ from support.resp import Error
 OFFLOAD_ALL = ("--tier-dir", "tier", "--tier-offload-all", "yes", "--tier-value-min", 0)
 FILE = "slotward-tier-"
 MIB = 1 << 20
+QUICK = ("--disk-timeout-ms", 2000)
+# More values than fit in the memory of `tiered()`.
+KEYS = 9000
 NOISE = random.Random(1).randbytes(MIB).hex().encode()
 
 
@@ -66,6 +70,18 @@ def offloaded(node, numbers):
     """Those of the numbers whose values are in the tier."""
     sizes = Client(node).pipeline([["MEMORY", "USAGE", f"key:{n}"] for n in numbers])
     return [n for n, size in zip(numbers, sizes) if size is not None and size < 100]
+
+
+def has_reply(client, within_s=0):
+    return bool(select.select([client.socket], [], [], within_s)[0])
+
+
+def on_disk(node):
+    """Numbers whose values are on the disk: a later write has pushed them out of the buffers."""
+    numbers = offloaded(node, range(KEYS))
+    assert write(Client(node), range(KEYS, KEYS + 1000)) == []
+    eventually(lambda: not tier_info(node)["queued_bytes"], "the writes")
+    return [n for n in numbers if n % 10]
 
 
 def digest(node):

@@ -62,28 +62,28 @@ def test_values_of_every_type_and_encoding_answer_as_before(start_node):
     assert [old[0] for old, new in zip(before, state()) if old != new] == []
 
 
-def test_only_undeclared_keys_block_a_worker_and_metadata_needs_no_read(start_node):
+def test_no_read_blocks_a_worker_and_metadata_needs_no_read(start_node):
     node = start_node(*DEBUG, *OFFLOAD_ALL)
     client = Client(node)
     on_disk(node, client)
     get = "return redis.call('GET', %s)"
-    for commands, reads, blocking_reads in [
-        ([["GET", "a"]], 1, 0),
-        ([["MGET", "a", "b", "a"]], 2, 0),
-        ([["SET", "a", 1, "IFEQ", "other"], ["APPEND", "b", "x"]], 2, 0),
-        ([["MULTI"], ["GET", "a"], ["SELECT", 0], ["GET", "b"], ["EXEC"]], 2, 0),
-        ([["EVAL", get % "KEYS[1]", 1, "a"]], 1, 0),
-        ([["EVAL", get % "'a'", 0]], 1, 1),
+    for commands, reads in [
+        ([["GET", "a"]], 1),
+        ([["MGET", "a", "b", "a"]], 2),
+        ([["SET", "a", 1, "IFEQ", "other"], ["APPEND", "b", "x"]], 2),
+        ([["MULTI"], ["GET", "a"], ["SELECT", 0], ["GET", "b"], ["EXEC"]], 2),
+        ([["EVAL", get % "KEYS[1]", 1, "a"]], 1),
+        ([["EVAL", get % "'a'", 0]], 1),
         ([["EXISTS", "a"], ["TYPE", "a"], ["EXPIRE", "a", 999], ["TTL", "a"], ["PERSIST", "a"], ["TOUCH", "a"],
           ["OBJECT", "ENCODING", "a"], ["MEMORY", "USAGE", "a"], ["SCAN", 0, "TYPE", "string"], ["KEYS", "*"],
-          ["RANDOMKEY"], ["WATCH", "a"], ["UNWATCH"], ["SETNX", "a", 1], ["SET", "a", 1, "XX"], ["DEL", "b"]], 0, 0),
+          ["RANDOMKEY"], ["WATCH", "a"], ["UNWATCH"], ["SETNX", "a", 1], ["SET", "a", 1, "XX"], ["DEL", "b"]], 0),
     ]:
         client.check("MSET", "a", LONG, "b", LONG)
         on_disk(node, client)
         before = tier_info(node)
         assert not any(isinstance(reply, Error) for reply in client.pipeline(commands))
         after = tier_info(node)
-        assert [after[name] - before[name] for name in ("reads", "blocking_reads")] == [reads, blocking_reads], commands
+        assert [after[name] - before[name] for name in ("reads", "blocking_reads")] == [reads, 0], commands
 
 
 def test_moving_a_value_disturbs_no_watch_subscriber_or_scan(start_node):
@@ -149,6 +149,10 @@ def test_an_index_of_more_than_memory_blocks_no_worker(start_node):
     client.check("FT.CREATE", "index", "SCHEMA", "number", "NUMERIC")
     eventually(lambda: client.call("FT.SEARCH", "index", "*", "LIMIT", 0, 0) == [1200], "the index")
     assert len(client.check("FT.SEARCH", "index", "*", "LIMIT", 0, 1200, "RETURN", 1, "number")) == 2401
+    assert len(client.check("FT.AGGREGATE", "index", "*", "LOAD", 1, "@text", "GROUPBY", 1, "@number")) == 1201
+    assert len(client.check("FT.AGGREGATE", "index", "*", "LOAD", "*", "LIMIT", 0, 100)) == 101
+    client.pipeline([["EXPIRE", f"doc:{n}", 999] for n in range(100)])
+    assert all(client.check("FT.MGET", "index", *(f"doc:{n}" for n in range(100))))
     assert tier_info(node)["keys"] > 300 and tier_info(node)["blocking_reads"] == 0
 
 

@@ -1,94 +1,15 @@
 """Tiers that are full, and whose disks are slow, hang, fail or return wrong bytes."""
 
-import select
-
 import pytest
 
 from support import harness, proxy, tier
+from support.cgroups import limit_container
 from support.command_table import Client
 from support.disks import Disk
-from support.harness import eventually
+from support.harness import HOST, eventually
 from support.resp import Error
 from support.shards import pair
-from support.tier import FILE, MIB, read_command, tier_info, tiered, value
-
-QUICK = ("--disk-timeout-ms", 2000)
-KEYS = 9000
-
-
-def has_reply(client):
-    return bool(select.select([client.socket], [], [], 0)[0])
-
-
-def on_disk(node):
-    """Numbers whose values are on the disk: a later write has pushed them out of the buffers."""
-    numbers = tier.offloaded(node, range(KEYS))
-    assert tier.write(Client(node), range(KEYS, KEYS + 1000)) == []
-    eventually(lambda: not tier_info(node)["queued_bytes"], "the writes")
-    return [n for n in numbers if n % 10]
-
-
-@pytest.fixture
-def start_faulty(folder):
-    nodes = []
-
-    def start(*options):
-        nodes.append(node := harness.node(folder, *tiered(), *options))
-        node.disk = Disk(node, only_file=FILE)
-        return node.start()
-
-    yield start
-    for node in nodes:
-        node.kill()
-    harness.assert_no_panic(nodes)
-
-
-def test_a_read_delays_only_its_client(start_faulty):
-    node = start_faulty("--io-threads", 1, "--disk-timeout-ms", 0)
-    client = tier.fill(node, KEYS)
-    first, second, third, *_ = on_disk(node)
-    node.disk.break_down("hung")
-    waiting = [Client(node) for _ in range(3)]
-    waiting[0].send_all([read_command(first)])
-    waiting[1].send_all([["EVAL", "return redis.call('GET', KEYS[1])", 1, f"key:{second}"]])
-    waiting[2].pipeline([["MULTI"], read_command(third)])
-    waiting[2].send_all([["EXEC"]])
-    eventually(lambda: tier_info(node)["load_waits"] == 3, "the commands to park")
-
-    # Neither the worker, the slots nor the barrier are held.
-    assert client.pipeline([["SET", f"key:{first}", "new"], ["EXISTS", f"key:{second}"], ["SWAPDB", 1, 2]])[1] == 1
-    assert not any(map(has_reply, waiting))
-    node.disk.repair()
-    assert [one.read() for one in waiting] == [b"new", value(second), [value(third)]]
-
-
-def test_a_read_delays_no_other_client_of_a_proxy_port_or_replica(folder):
-    options = tiered(24, "--io-threads", 1, "--disk-timeout-ms", 0)
-    group = harness.PlainGroup(folder, nodes=2, options=options)
-    cluster = harness.Cluster(folder, masters=2, replicas=0, options=options)
-    disks = {node: Disk(node, only_file=FILE) for node in group.nodes + cluster.nodes}
-    with proxy.running(cluster):
-        owner, entry = cluster.master_of("{b}"), cluster.master_of("{a}")
-        slow, other = proxy.primary(entry), proxy.primary(entry)
-        assert tier.write(slow, range(KEYS), prefix=b"{b}") == []
-        other.check("SET", "{b}hot", 1)
-        disks[owner].break_down("hung")
-        slow.send_all([read_command(n, b"{b}") for n in range(50)])
-        eventually(lambda: tier_info(owner)["load_waits"], "the command to park")
-        assert other.call("GET", "{b}hot") == b"1"
-        disks[owner].repair()
-        assert [slow.read() for _ in range(50)] == [value(n) for n in range(50)]
-    with proxy.running(group):
-        master, replica = pair(group)
-        client = tier.fill(master, KEYS)
-        client.check("SET", "hot", 1)
-        master.wait_replicated(1)
-        disks[replica].break_down("hung")
-        client.pipeline([["APPEND", f"key:{n}", "!"] for n in tier.offloaded(replica, range(1, KEYS, 10))])
-        eventually(lambda: tier_info(replica)["reads"], "the stream to wait")
-        assert replica.call("GET", "hot") == "1" and replica.call("BGSAVE")
-        disks[replica].repair()
-        tier.wait_same(master, replica)
+from support.tier import FILE, KEYS, MIB, QUICK, has_reply, on_disk, read_command, tier_info, tiered
 
 
 def test_a_slow_disk_delays_writers_and_evicts_nothing(start_faulty):
@@ -99,6 +20,15 @@ def test_a_slow_disk_delays_writers_and_evicts_nothing(start_faulty):
     assert node.info("memory")["used_memory_peak"] < 28 * MIB
     node.disk.repair()
     tier.check(client, range(KEYS))
+
+
+def test_a_large_request_waits_for_room_only_once(start_faulty):
+    node = start_faulty()
+    node.disk.delay_transfers(10)
+    client = Client(node)
+    for start in range(0, KEYS, 300):
+        client.check("MSET", *(word for n in range(start, start + 300) for word in (n, tier.value(n))))
+    assert tier_info(node)["write_waits"] <= KEYS // 300
 
 
 def test_a_full_tier_refuses_writes_until_deletions_make_room(start_node):
@@ -195,7 +125,7 @@ def test_a_node_stops_beside_a_hung_disk(start_faulty):
     node.stop()
 
 
-@pytest.mark.parametrize("fault", ["hung", "failing", "damaged"])
+@pytest.mark.parametrize("fault", ["hung", "hung in a script", "failing", "damaged"])
 def test_a_replica_takes_over_from_a_broken_tier(folder, fault):
     group = harness.PlainGroup(folder, nodes=2, options=tiered(24, *QUICK))
     disks = {node: Disk(node, only_file=FILE) for node in group.nodes}
@@ -209,12 +139,46 @@ def test_a_replica_takes_over_from_a_broken_tier(folder, fault):
             with open(master.folder / "tier" / f"{FILE}{master.port}", "r+b") as file:
                 file.write(b"\xff" * 32 * MIB)
         else:
-            disks[master].break_down(fault)
-        client.send_all([read_command(number)])
+            disks[master].break_down(fault.split()[0])
+        script = ["EVAL", "redis.call('SET', 'half', 1) return redis.call('GET', ARGV[1])", 0, f"key:{number}"]
+        client.send_all([script if "script" in fault else read_command(number)])
         eventually(lambda: group.master_port() == replica.port and replica.call("SET", "after", 1), "the failover")
         tier.check(Client(replica), range(KEYS))
-        if fault != "hung":
+        assert not replica.call("EXISTS", "half")
+        if "hung" not in fault:
             assert master.process.wait() == 1 and "is lost" in master.log
     finally:
         group.kill()
         harness.assert_no_panic(group.nodes)
+
+
+def test_a_slot_move_that_does_not_fit_in_the_targets_tier_is_cancelled(folder):
+    with proxy.running(harness.Cluster(folder, masters=2, replicas=0, options=tiered())) as cluster:
+        source, target = cluster.master_of("{b}"), cluster.master_of("{a}")
+        target.call("CONFIG", "SET", "tier-size", "32mb")
+        assert tier.write(Client(source), range(1000), 100_000, b"{b}") == []
+        source.call("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", 3300, 3300, "NODE", target.call("CLUSTER", "MYID"))
+        eventually(lambda: "memory and the tier are full" in target.log, "the move to fail")
+        eventually(lambda: target.call("SET", "{a}", 1), "the target to drop the copy")
+        assert target.info("memory")["used_memory_peak"] < 48 * MIB
+        tier.check(Client(source), range(0, 1000, 9), 100_000, b"{b}")
+
+
+@pytest.mark.privileged
+@pytest.mark.parametrize("route", ["stream", "full sync"])
+def test_a_replica_with_a_full_tier_stays_within_its_container(start_node, folder, tmp_path, route):
+    master = start_node(*tiered(500, "--rdbcompression", "no"))
+    replica = harness.node(folder, *tiered(24, "--tier-size", "32mb", "--replicaof", HOST, master.port))
+    limit_container(replica, tmp_path, 64)
+    try:
+        if route == "stream":
+            tier.wait_same(master, replica.start())
+        tier.fill(master, 1200, size=100_000)
+        if route == "full sync":
+            replica.start()
+        eventually(lambda: "memory has no room for more; raise tier-size" in replica.log, "the replica to stop")
+        assert replica.info("memory")["used_memory_peak"] < 64 * MIB
+        replica.call("CONFIG", "SET", "tier-size", "1gb")
+        tier.wait_same(master, replica)
+    finally:
+        replica.kill()

@@ -1,6 +1,5 @@
 """A data set larger than memory takes every route. `make test-tier` runs this with 1 GB under `maxmemory 128mb`."""
 
-import hashlib
 import json
 import os
 
@@ -66,18 +65,6 @@ def test_restart_full_sync_and_backup(start_node, tmp_path):
     check_memory(master, target)
 
 
-def digest_in_steps(node, prefix):
-    """`DEBUG DIGEST` would block a master with 1 GB until it is failed over."""
-    assert node.call("DBSIZE") == KEYS
-    client = Client(node)
-    total = hashlib.sha1()
-    for start in range(0, KEYS, 100):
-        numbers = range(start, min(start + 100, KEYS))
-        for reply in client.pipeline([["DUMP", prefix + b"%d" % number] for number in numbers]):
-            total.update(reply)
-    return total.hexdigest()
-
-
 def test_slot_move_and_failover(folder):
     cluster = harness.Cluster(folder, masters=2, options=OPTIONS)
     try:
@@ -88,12 +75,12 @@ def test_slot_move_and_failover(folder):
         target = cluster.master_of("{a}")
         replica = cluster.node_at(target.info("replication")["slave0"]["port"])
         assert tier.write(Client(source), range(KEYS), prefix=b"{b}") == []
-        expected = digest_in_steps(source, b"{b}")
+        expected = digest(source)
         check_memory(source)
 
         source.call("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", 3300, 3300, "NODE", target.call("CLUSTER", "MYID"))
         eventually(lambda: cluster.master_of("{b}") is target, "the move", 600)
-        assert digest_in_steps(target, b"{b}") == expected
+        assert digest(target) == expected
         check_memory(target)
         eventually(lambda: tier_info(source)["keys"] == 0, "the source to drop its records")
         tool("cluster", "verify", "--cluster", target.address)
@@ -102,7 +89,7 @@ def test_slot_move_and_failover(folder):
         assert cluster.master_of("{b}") is target
         target.kill()
         eventually(lambda: cluster.master_of("{b}") is replica and replica.call("EXISTS", "{b}1"), "the failover")
-        assert digest_in_steps(replica, b"{b}") == expected
+        assert digest(replica) == expected
         check_memory(replica)
     finally:
         cluster.kill()

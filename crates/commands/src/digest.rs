@@ -6,8 +6,8 @@ use std::sync::Arc;
 use sha1::{Digest as _, Sha1};
 use slotward_json::elements::Element;
 use slotward_keyspace::{
-    Array, Db, EntryRef, ExpiryPolicy, FrozenTable, Kind, Stream, StreamGroup, StreamId, ValueRef,
-    VectorSet,
+    Array, Db, DbIndex, EntryRef, ExpiryPolicy, FrozenTable, Kind, OffloadedEntries, Stream,
+    StreamGroup, StreamId, ValueRef, VectorSet,
 };
 use slotward_resp::format_double;
 use slotward_timeseries::Series;
@@ -57,26 +57,35 @@ pub enum DigestScope {
 
 /// Returns the digest of one slot in the selected database; the caller combines slots and
 /// databases. Expired keys and fields are excluded unless `db` ignores expiry.
-pub fn digest_slot(db: &mut Db<'_>, slot: Slot, scope: DigestScope) -> Digest {
+///
+/// Offloaded keys are only added to `offloaded`. The caller mixes in their [`digest_entry`].
+pub fn digest_slot(
+    db: &mut Db<'_>,
+    slot: Slot,
+    scope: DigestScope,
+    offloaded: &mut OffloadedEntries,
+) -> Digest {
     let mut digest = Digest::default();
     let expiry_cutoff = (db.policy() != ExpiryPolicy::Ignore).then(|| db.now());
-    let index = db.index().0.to_le_bytes();
+    let index = db.index();
     let mut cursor = 0;
     loop {
-        cursor = db.scan_slot(slot, cursor, &mut |entry: EntryRef<'_>| {
+        cursor = db.scan_resident(slot, cursor, offloaded, &mut |entry: EntryRef<'_>| {
             // Replicas, and masters that may not write, still store expired members.
             let visible = expiry_cutoff.and_then(|now| entry.value.without_expired(now));
-            let value = digest_value(
-                visible.as_ref().map_or(entry.value, |copy| copy.as_ref()),
-                entry.expires_at,
-                scope,
-            );
-            digest.mix(Digest::of(&[&index, entry.key, &value.0]));
+            let value = visible.as_ref().map_or(entry.value, |copy| copy.as_ref());
+            digest.mix(digest_entry(index, &EntryRef { value, ..entry }, scope));
         });
         if cursor == 0 {
             return digest;
         }
     }
+}
+
+/// A key's share of a data set's digest.
+pub fn digest_entry(db: DbIndex, entry: &EntryRef<'_>, scope: DigestScope) -> Digest {
+    let value = digest_value(entry.value, entry.expires_at, scope);
+    Digest::of(&[&db.0.to_le_bytes(), entry.key, &value.0])
 }
 
 /// The digest of one value and its expiry (`DEBUG DIGEST-VALUE`).

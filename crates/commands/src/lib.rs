@@ -69,7 +69,9 @@ pub use blocking::WaitFor;
 pub use call::{Call, IndirectAccess};
 pub use changes::{Changes, KeyChange};
 pub use command::{ACL_CATEGORIES, Arity, Command, Deprecated, Flags, Group, Run, ValueUse};
-pub use digest::{Digest, DigestScope, digest_content, digest_slot, digest_table, digest_value};
+pub use digest::{
+    Digest, DigestScope, digest_content, digest_entry, digest_slot, digest_table, digest_value,
+};
 pub use effects::{Effects, Event, EventClass, Expiration, take_expirations};
 pub use error::CmdError;
 pub use hash::import::Fieldsets;

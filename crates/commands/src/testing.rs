@@ -201,7 +201,7 @@ impl Node {
                 let policy = ExpiryPolicy::Hide;
                 let mut db =
                     Db::new(&self.keyspace, &mut locked, DbIndex(index), now, policy, limits);
-                digest.mix(digest_slot(&mut db, slot, DigestScope::Exact));
+                digest.mix(digest_slot(&mut db, slot, DigestScope::Exact, &mut Default::default()));
             }
         }
         digest

@@ -42,7 +42,7 @@ pub use listen::{BulkChange, DbEvent, DbEvents, Listener, Observer};
 pub use lock::{AnyOrderGuard, LockWait, Locked, SlotGuard};
 pub use sampler::{KeyHandle, Sample, Sampler};
 pub use snapshot::{LargeEntry, SnapshotId, SnapshotSink, WalkCursor, WalkStep};
-pub use tiering::{OffloadedEntries, OffloadedEntry, Room, SizeRange, Tiering};
+pub use tiering::{OffloadedEntries, OffloadedEntry, Room, SizeRange, Tiering, loaded_bytes};
 pub use value::{
     Encoding, EncodingLimits, EntryRef, KeyRef, Kind, ObjectInfo, Str, StrBuf, Value, ValueRef,
     WrongType,

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use slotward_tier::{Item, Record, Selection, Store};
+use slotward_tier::{Item, Location, Record, Selection, Store};
 use slotward_types::UnixMillis;
 
 use crate::db::SampledKey;
@@ -61,7 +61,7 @@ const fn form(kind: Kind, encoding: Encoding) -> Form {
     Form { kind, encoding, has_encoding_override: false }
 }
 
-/// Every form that can be offloaded. A record stores the index.
+/// Every form that can be offloaded. A record stores the index in the low bits of its form byte.
 const FORMS: [Form; 13] = [
     form(Kind::String, Encoding::Raw),
     form(Kind::String, Encoding::EmbStr),
@@ -78,9 +78,33 @@ const FORMS: [Form; 13] = [
     form(Kind::ZSet, Encoding::SkipList),
 ];
 
+const FORM_BITS: u32 = 4;
+const _: () = assert!(FORMS.len() <= 1 << FORM_BITS);
+
+/// Sizes in memory, in percent of the encoded size. A table of short members is many times larger
+/// than its record. The high bits of a record's form byte are an index into this.
+const EXPANSION_PERCENTS: [usize; 1 << (u8::BITS - FORM_BITS)] =
+    [100, 130, 170, 220, 280, 360, 460, 600, 780, 1000, 1300, 1700, 2200, 2800, 3600, 4600];
+
+/// The form byte of a value with this form's index and these sizes.
+pub(crate) fn form_byte(index: u8, memory_bytes: usize, encoded_bytes: usize) -> u8 {
+    let percent = memory_bytes * 100 / encoded_bytes.max(1);
+    let expansion = EXPANSION_PERCENTS.iter().rposition(|step| *step <= percent).unwrap_or(0);
+    index | (expansion as u8) << FORM_BITS
+}
+
+/// The memory that a record's value takes once it is decoded. It may be up to a third more.
+pub fn loaded_bytes(location: &Location) -> usize {
+    location.bytes() * EXPANSION_PERCENTS[usize::from(location.form() >> FORM_BITS)] / 100
+}
+
 impl Form {
+    fn of_byte(byte: u8) -> Form {
+        FORMS[usize::from(byte % (1 << FORM_BITS))]
+    }
+
     pub(crate) fn of_record(record: &Record) -> Form {
-        FORMS[usize::from(record.form())]
+        Form::of_byte(record.form())
     }
 
     /// Limits under which a hash, set or sorted set stays packed or stays a table, whatever the settings
@@ -138,7 +162,7 @@ pub(crate) fn eligible_form(entry: EntryView<'_>, sizes: SizeRange, now: UnixMil
 
 /// Builds the value of a record.
 pub(crate) fn decode(tiering: &dyn Tiering, item: Item<'_>, limits: &EncodingLimits) -> Value {
-    match FORMS[usize::from(item.form)] {
+    match Form::of_byte(item.form) {
         Form { kind: Kind::String, .. } => Value::String(StrBuf::Bytes(item.value.to_vec())),
         form => tiering.decode(item.value, &form.limits(limits)),
     }
@@ -170,6 +194,11 @@ impl OffloadedEntries {
         self.0.add(entry.record, db.0, entry.expires_at);
     }
 
+    /// Whether no key has been added.
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     /// Reads the keys in file order. Blocks, so the caller must hold no slot.
     ///
     /// # Errors
@@ -183,7 +212,7 @@ impl OffloadedEntries {
         let limits = EncodingLimits::default();
         self.0.read(|db, item| {
             let decoded;
-            let value = if FORMS[usize::from(item.form)].kind == Kind::String {
+            let value = if Form::of_byte(item.form).kind == Kind::String {
                 ValueRef::String(Str::Bytes(item.value))
             } else {
                 decoded = decode(tiering, item, &limits);

@@ -41,6 +41,7 @@ pub(crate) async fn run(worker: Rc<Worker>) {
     let mut ticks_without_lease = 0;
     let mut balancer = Balancer::default();
     worker.node.stats.register_main_thread();
+    slotward_tasks::spawn_local(monitor_disk(worker.node.clone()));
     loop {
         if ticks > 0 {
             clock::next_tick(TICK_INTERVAL).await;
@@ -63,7 +64,6 @@ pub(crate) async fn run(worker: Rc<Worker>) {
         node.evict_clients();
         check_clients(node, &mut client_cursor, &mut unauthenticated);
         maintain_security(node);
-        disk_monitor::tick(node, Millis(TICK_INTERVAL.as_millis() as u64));
         saves::tick(node);
         aof::tick(node);
         node.in_sync.tick();
@@ -93,6 +93,16 @@ pub(crate) async fn run(worker: Rc<Worker>) {
             replica_expiry::tick(&worker).await;
         }
         eviction::tick(&worker);
+    }
+}
+
+/// A task of its own, because [`run`] may wait for a slot whose holder waits for a hung disk.
+async fn monitor_disk(node: Arc<Node>) {
+    loop {
+        if !node.process.timers_paused.load(Ordering::Relaxed) {
+            disk_monitor::tick(&node, Millis(TICK_INTERVAL.as_millis() as u64));
+        }
+        clock::next_tick(TICK_INTERVAL).await;
     }
 }
 

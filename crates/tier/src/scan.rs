@@ -76,8 +76,9 @@ impl Victim {
                 continue;
             };
             let units = (record.len() / UNIT_BYTES) as u16;
-            let location = Location { segment: segment.clone(), offset, units };
-            if visit(&location, Item::decode(record)).is_break() {
+            let item = Item::decode(record);
+            let location = Location { segment: segment.clone(), offset, units, form: item.form };
+            if visit(&location, item).is_break() {
                 return;
             }
             offset += record.len() as u32;
@@ -111,6 +112,11 @@ impl Selection {
         if record.has_new_expiry {
             marks.new_expiries.insert(record.offset, expires_at);
         }
+    }
+
+    /// Whether no record has been added.
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
     }
 
     /// Shows each record to `visit`, with its database, in no particular order. Blocks.

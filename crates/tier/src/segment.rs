@@ -108,12 +108,18 @@ pub struct Location {
     pub(crate) segment: Arc<Segment>,
     pub(crate) offset: u32,
     pub(crate) units: u16,
+    pub(crate) form: u8,
 }
 
 impl Location {
     /// The record's size.
     pub fn bytes(&self) -> usize {
         usize::from(self.units) * UNIT_BYTES
+    }
+
+    /// See [`Item::form`].
+    pub fn form(&self) -> u8 {
+        self.form
     }
 
     /// Identifies the record, and sorts by age.
@@ -179,7 +185,12 @@ impl Record {
 
     /// Where it is.
     pub fn location(&self) -> Location {
-        Location { segment: self.segment.clone(), offset: self.offset, units: self.units }
+        Location {
+            segment: self.segment.clone(),
+            offset: self.offset,
+            units: self.units,
+            form: self.form,
+        }
     }
 
     /// Whether it is at this location.

@@ -49,6 +49,7 @@ impl<'a> Db<'a> {
                 &encoded
             }
         };
+        let form = tiering::form_byte(form, entry.memory(), key.bytes.len() + value.len());
         let item = Item { key: key.bytes, expires_at: entry.expires_at(), form, value };
         let offloaded = entry.with_record(tiering.store().append(Purpose::Offload, &item)?);
         let freed = entry.memory().saturating_sub(offloaded.view().memory());

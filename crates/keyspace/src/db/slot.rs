@@ -8,6 +8,7 @@ use crate::{DbIndex, Key};
 
 use crate::entry::EntryView;
 use crate::table::{bucket_of, mix};
+use crate::tiering::{OffloadedEntries, OffloadedEntry};
 use crate::value::{EntryRef, KeyRef};
 
 impl Db<'_> {
@@ -77,6 +78,21 @@ impl Db<'_> {
         self.scan_entries(slot, cursor, |entry| match entry.record() {
             _ if !filter(entry.key_ref()) => {}
             Some(record) => visit(entry.with_loaded(self.read_record(record)).view().entry_ref()),
+            None => visit(entry.entry_ref()),
+        })
+    }
+
+    /// Like [`Db::scan_slot`], but adds offloaded keys to `offloaded` instead of reading them.
+    pub fn scan_resident(
+        &mut self,
+        slot: Slot,
+        cursor: u64,
+        offloaded: &mut OffloadedEntries,
+        visit: &mut dyn FnMut(EntryRef<'_>),
+    ) -> u64 {
+        self.end_borrow();
+        self.scan_entries(slot, cursor, |entry| match OffloadedEntry::of(entry) {
+            Some(entry) => offloaded.add(self.index, entry),
             None => visit(entry.entry_ref()),
         })
     }

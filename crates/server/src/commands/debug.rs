@@ -3,12 +3,11 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use slotward_commands::{Arg, CmdError, Command, Digest, Group, digest_slot, digest_value};
-use slotward_keyspace::{DbIndex, ExpiryPolicy};
+use slotward_commands::{Arg, CmdError, Command, Group};
+use slotward_keyspace::ExpiryPolicy;
 use slotward_resp::Protocol;
-use slotward_types::Slot;
 
-use super::{ADMIN, debug_benchmark, debug_data, row};
+use super::{ADMIN, debug_benchmark, debug_data, debug_digest, row};
 use crate::commands::aof;
 use crate::execution::call::{CommandResult, Handler, HandlerFuture, NodeCall, NodeCommand};
 use crate::node::Node;
@@ -57,9 +56,9 @@ fn debug<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
         match (call.text(1).to_ascii_lowercase().as_str(), argc) {
             ("sleep", 3) => sleep(call).await,
             ("object", 3) => object(call).await,
-            ("digest", 2) => digest(call).await,
+            ("digest", 2) => debug_digest::data_set(call).await,
             ("examples", 2) => examples(call),
-            ("digest-value", _) => digest_values(call).await,
+            ("digest-value", _) => debug_digest::values(call).await,
             ("set-active-expire", 3) => set_flag(call, |node| &node.housekeeping.expiry.is_active),
             ("set-disable-deny-scripts", 3) => set_flag(call, |node| &node.scripts.allows_noscript),
             ("pause-indexing", 3) => set_flag(call, |node| &node.search.is_scan_paused),
@@ -174,39 +173,6 @@ async fn object(call: &mut NodeCall<'_>) -> CommandResult {
         (call.now.0 / 1000 - info.idle_seconds as i64) & 0xff_ffff,
         info.idle_seconds
     ));
-    Ok(())
-}
-
-async fn digest(call: &mut NodeCall<'_>) -> CommandResult {
-    let mut sum = Digest::default();
-    let scope = call.node.digest_scope();
-    for db in (0..call.node.keyspace.databases()).map(DbIndex) {
-        let mut next = Some(Slot::ZERO);
-        while let Some(slot) = next.and_then(|from| call.node.keyspace.next_used_slot(db, from)) {
-            sum.mix(call.in_slot(slot, db, |view, _| digest_slot(view, slot, scope)).await);
-            next = Slot::new(u64::from(slot.get()) + 1).ok();
-        }
-    }
-    call.reply.simple(&sum.to_string());
-    Ok(())
-}
-
-async fn digest_values(call: &mut NodeCall<'_>) -> CommandResult {
-    let keys: Vec<Vec<u8>> = call.argv.from(2).iter().map(<[u8]>::to_vec).collect();
-    call.reply.array(keys.len());
-    let scope = call.node.digest_scope();
-    for bytes in keys {
-        let key = call.node.keyspace.key(&bytes);
-        let db = call.conn.db;
-        let digest = call
-            .in_slot(key.slot, db, |view, _| {
-                let expires_at = view.expires_at(&key).flatten();
-                view.value(&key)
-                    .map_or(Digest::default(), |value| digest_value(value, expires_at, scope))
-            })
-            .await;
-        call.reply.simple(&digest.to_string());
-    }
     Ok(())
 }
 

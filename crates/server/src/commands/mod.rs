@@ -12,6 +12,7 @@ mod connection;
 mod debug;
 mod debug_benchmark;
 mod debug_data;
+mod debug_digest;
 mod foreign_moves;
 pub(crate) mod info;
 mod info_value;

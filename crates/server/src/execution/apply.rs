@@ -6,6 +6,7 @@ mod slot_arguments;
 mod unit_batch;
 
 use std::cell::Cell;
+use std::iter::once;
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
 use std::task::Waker;
@@ -15,7 +16,6 @@ use slotward_commands::{
 };
 use slotward_keyspace::{Db, DbIndex, ExpiryPolicy, Key, Keyspace, Locked};
 use slotward_resp::Args;
-use slotward_tier::Prefetch;
 use slotward_types::{Slot, UnixMillis, slot_of};
 use smallvec::SmallVec;
 
@@ -25,7 +25,7 @@ use crate::execution::conn::Conn;
 use crate::execution::loans;
 use crate::execution::locking::{self, ExclusiveGuard};
 use crate::execution::script::module::{ModuleReplay, needs_exclusive};
-use crate::execution::tier;
+use crate::execution::tier::{self, Prepared, StreamCommand};
 use crate::execution::transaction::follows_cross_slot_rules;
 use crate::execution::worker::{PooledScratch, Worker};
 use crate::node::Node;
@@ -45,6 +45,8 @@ pub(crate) struct ApplyError {
     why: String,
     /// Whether other commands in the same unit or after it were already applied.
     pub(crate) is_partial: bool,
+    /// Whether nothing is wrong with the command: see [`OnHang::Interrupt`].
+    pub(crate) is_interrupted: bool,
 }
 
 /// A command of a [`UnitBatch`] that failed.
@@ -70,7 +72,12 @@ impl ApplyError {
                 argv.iter().take(name_parts).map(word).collect::<Vec<_>>().join(" ")
             }
         };
-        ApplyError { name, why: why.to_owned(), is_partial: false }
+        ApplyError { name, why: why.to_owned(), is_partial: false, is_interrupted: false }
+    }
+
+    fn interrupted() -> ApplyError {
+        let why = "the disk of tier-dir does not respond".to_owned();
+        ApplyError { name: String::new(), why, is_partial: false, is_interrupted: true }
     }
 
     /// The error for a command that failed during execution.
@@ -147,6 +154,7 @@ pub(crate) struct Applier<'w> {
     live: std::sync::Arc<LiveSettings>,
     scratch: PooledScratch,
     now: UnixMillis,
+    pub(crate) on_hang: OnHang,
     /// The first command that failed.
     failure: Option<ApplyError>,
     /// Additional slots that the last command needs before it can run.
@@ -197,17 +205,30 @@ fn only_key<'a>(node: &Node, argv: Args<'a>) -> Option<Key<'a>> {
     SingleKeyCommand::of(node, DbIndex(0), argv).map(|command| command.key)
 }
 
-/// See [`tier::prepare_to_apply`]. Does nothing without a tier.
+/// What a stream does while a read of the tier hangs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum OnHang {
+    /// It waits for the disk.
+    Wait,
+    /// It stops between two units once a barrier action or a change of master waits for it. That is
+    /// safe for a replica, which has not acknowledged the rest and can request it again.
+    Interrupt,
+}
+
+/// See [`tier::prepare_to_apply`]. Returns `None` if it was interrupted. Does nothing without a tier.
 #[inline]
 async fn prepare_tier<'a>(
     worker: &Worker,
-    commands: impl Iterator<Item = (CommandId, DbIndex, Args<'a>)>,
-    bytes_max: usize,
-) -> Vec<Prefetch> {
-    match worker.node.tier() {
-        Some(tier) => Box::pin(tier::prepare_to_apply(worker, tier, commands, bytes_max)).await,
-        None => Vec::new(),
-    }
+    units: impl ExactSizeIterator<Item = impl Iterator<Item = StreamCommand<'a>>>,
+    on_hang: OnHang,
+) -> Option<Prepared> {
+    let node = &worker.node;
+    let Some(tier) = node.tier() else { return Some(Prepared::default()) };
+    let may_give_up = || {
+        on_hang == OnHang::Interrupt
+            && (node.barrier.has_pending_action() || node.replication.is_link_replaced())
+    };
+    Box::pin(tier.unless_hung(tier::prepare_to_apply(worker, tier, units), may_give_up)).await
 }
 
 /// The locks that a unit of commands needs.
@@ -229,6 +250,7 @@ impl<'w> Applier<'w> {
             live,
             scratch: worker.take_scratch(),
             now,
+            on_hang: OnHang::Wait,
             failure: None,
             missing_slots: Vec::new(),
             modules: None,
@@ -249,7 +271,8 @@ impl<'w> Applier<'w> {
         self.worker
     }
 
-    /// Applies these units of a batch in order. The caller holds a long barrier guard.
+    /// Applies these units of a batch in order, unless it is interrupted. The caller holds a long
+    /// barrier guard.
     async fn apply_units(
         &mut self,
         batch: &UnitBatch,
@@ -268,9 +291,11 @@ impl<'w> Applier<'w> {
             if worker.node.keyspace.has_snapshots() {
                 self.wait_for_loans(batch, unit).await;
             }
-            let commands =
-                batch.commands(unit).map(|command| (command.id, command.db, command.argv));
-            let _values = prepare_tier(worker, commands, usize::MAX).await;
+            let Some(_values) = prepare_tier(worker, once(batch.calls(unit)), self.on_hang).await
+            else {
+                failures.push(Failure { unit, error: ApplyError::interrupted() });
+                return;
+            };
             let mut locked = match locking::try_lock(&worker.node, batch.slots(unit)) {
                 Some(locked) => locked,
                 None => {
@@ -334,7 +359,7 @@ impl<'w> Applier<'w> {
         after: impl FnOnce(),
     ) {
         let calls = commands.iter().map(|command| (command.id, command.db, command.argv));
-        let _values = prepare_tier(self.worker, calls, usize::MAX).await;
+        let _values = prepare_tier(self.worker, once(calls), OnHang::Wait).await;
         let (_barrier, guard) = self.worker.lock(commands[0].key.slot).await;
         let mut locked = Locked::from(guard);
         self.run_in_slot(commands, &mut locked);
@@ -378,7 +403,10 @@ impl<'w> Applier<'w> {
             CommandLookup::Command(id) => Some((id, *db, *argv)),
             _ => None,
         });
-        let _values = prepare_tier(self.worker, calls, usize::MAX).await;
+        let Some(_values) = prepare_tier(self.worker, once(calls), self.on_hang).await else {
+            self.failure.get_or_insert_with(ApplyError::interrupted);
+            return false;
+        };
         if let [(db, argv)] = commands
             && let Some(command) = SingleKeyCommand::of(&self.worker.node, *db, *argv)
             && !command.may_need_more_slots(&self.worker.node)

@@ -105,13 +105,13 @@ impl<'b> Batch<'b> {
             self.worker.stats.on_prefetch(self.scratch.group.len());
             self.last_tick = Ticks::now();
             let is_large = self.is_large_request(buffer, at);
-            let stop_index = match is_large {
-                true => {
-                    Box::pin(self.execute_large(stream, buffer, std::mem::take(&mut at))).await?
-                }
-                false => self.execute_group(stream, buffer).await?,
+            let outcome = match is_large {
+                true => Box::pin(self.execute_large(stream, buffer, std::mem::take(&mut at))).await,
+                false => self.execute_group(stream, buffer).await,
             };
+            // Also after an error: a closing connection must not keep its permit.
             self.conn.loads = None;
+            let stop_index = outcome?;
             if std::mem::take(&mut self.conn.has_published) {
                 Box::pin(self.worker.node.pubsub.wait_for_capacity()).await;
             }
@@ -294,6 +294,7 @@ impl<'b> Batch<'b> {
                 }
             }
             if !self.conn.unserved_slots.is_empty() {
+                self.conn.loads = None;
                 let slots = std::mem::take(&mut self.conn.unserved_slots);
                 Box::pin(blocking::serve_blocked_in(self.worker, slots)).await;
                 self.refresh_admission()?;
@@ -329,6 +330,7 @@ impl<'b> Batch<'b> {
     }
 
     async fn throttle(&mut self, stream: &Stream) -> Result<(), CloseReason> {
+        self.conn.loads = None;
         self.flush(stream).await?;
         loans::throttle(&self.worker.node).await;
         self.refresh_admission()
@@ -350,7 +352,18 @@ impl<'b> Batch<'b> {
             buffers.set(Buffer::Input, bytes_before.max(large_bytes as u64));
             pooled_buffers.set(READ_BYTES);
         }
-        let result = parked::wait(self, stream, buffer, index, wait).await;
+        let result = match &mut self.conn.loads {
+            Some(loads) if !matches!(wait, Wait::Load) => {
+                let mut held = std::mem::take(&mut loads.held);
+                let result =
+                    held.during(Box::pin(parked::wait(self, stream, buffer, index, wait))).await;
+                if let Some(loads) = &mut self.conn.loads {
+                    loads.held = held;
+                }
+                result
+            }
+            _ => parked::wait(self, stream, buffer, index, wait).await,
+        };
         self.conn.client.buffers.set(Buffer::Input, bytes_before);
         result
     }

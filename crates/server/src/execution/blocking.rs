@@ -48,6 +48,7 @@ use crate::platform::stream::{Stream, poll_read_vec};
 use crate::services::client_buffers::Buffer;
 use crate::services::clients::{Client, mark};
 use crate::services::regions::Mode;
+use crate::services::tier::PinnedKey;
 
 const ROLE_CHANGED: &str = "UNBLOCKED force unblock from blocking operation, instance state changed \
                             (master -> replica?)";
@@ -100,6 +101,8 @@ pub(crate) struct UnblockReply {
 pub(crate) struct Blocked {
     wait: Arc<BlockedCommand>,
     _registration: Option<WaitRegistration>,
+    /// The keys that it does not wait for, such as the destination of `BLMOVE`.
+    _pins: Vec<PinnedKey>,
 }
 
 impl Drop for Blocked {
@@ -266,8 +269,13 @@ impl ExecutionContext<'_> {
         data: &DataCall<'_>,
         wait_for: WaitFor,
         start: usize,
-        locked: &Locked<'static>,
+        locked: &mut Locked<'static>,
     ) {
+        let mut indexes = Vec::new();
+        // The keys were validated before execution.
+        let _result = self.node.commands.registry().key_indexes(data.id, data.argv, &mut indexes);
+        let others = indexes.iter().copied().filter(|index| !wait_for.keys.contains(index));
+        let pins = self.pin_keys(others.clone().filter_map(|index| data.argv.get(index)), locked);
         let allocated_before = slotward_allocator::thread_allocated_bytes();
         let partial_reply =
             wait_for.accepts_partial.then(|| self.reply.as_bytes()[start..].to_vec());
@@ -276,9 +284,6 @@ impl ExecutionContext<'_> {
             self.feed_monitors(data.id, data.argv);
         }
         let keyspace = self.node.keyspace;
-        let mut indexes = Vec::new();
-        // The keys were validated before execution.
-        let _ = self.node.commands.registry().key_indexes(data.id, data.argv, &mut indexes);
         let slots_of = |indexes: &mut dyn Iterator<Item = usize>| {
             let mut slots: Vec<Slot> = indexes.map(|index| slot_of(&data.argv[index])).collect();
             slots.sort_unstable();
@@ -286,7 +291,6 @@ impl ExecutionContext<'_> {
             slots
         };
         let slots = slots_of(&mut indexes.iter().copied());
-        let others = indexes.iter().copied().filter(|index| !wait_for.keys.contains(index));
         let wait = Arc::new(BlockedCommand {
             client: self.conn.client.clone(),
             id: data.id,
@@ -308,7 +312,7 @@ impl ExecutionContext<'_> {
             wait_for.keys.map(|index| keyspace.key(&data.argv[index])).collect();
         let waiter: Waiter = wait.clone();
         let registration = keyspace.wait_for(locked, wait.db, &keys, wait_for.wake_mask, &waiter);
-        drop((keys, indexes));
+        drop(keys);
         let bytes = slotward_allocator::thread_allocated_bytes() - allocated_before;
         wait.client.buffers.set(Buffer::Blocked, bytes.max(0) as u64);
         wait.mark_blocked();
@@ -319,7 +323,8 @@ impl ExecutionContext<'_> {
         } else if let Some(text) = wait.redirect(self.node) {
             wait.interrupt(&text, false);
         }
-        self.conn.blocked = Some(Box::new(Blocked { wait, _registration: Some(registration) }));
+        self.conn.blocked =
+            Some(Box::new(Blocked { wait, _registration: Some(registration), _pins: pins }));
     }
 
     /// Serves, in order, the clients blocked on ready keys in the locked slots.
@@ -546,7 +551,7 @@ fn wait_without_keys(conn: &mut Conn, ack_target: Option<AckTarget>, deadline: O
         state: Mutex::default(),
     });
     wait.mark_blocked();
-    conn.blocked = Some(Box::new(Blocked { wait, _registration: None }));
+    conn.blocked = Some(Box::new(Blocked { wait, _registration: None, _pins: Vec::new() }));
 }
 
 /// Serves the clients blocked on ready keys in the locked slots, for callers without a connection.

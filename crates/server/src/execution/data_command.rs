@@ -296,8 +296,8 @@ impl ExecutionContext<'_> {
             self.propagate(data.slot, data.argv, expired);
         }
         self.record_log_dependency(data);
-        if self.node.tier().is_some() && admission.live.settings.tier_offload_all {
-            self.offload_keys(data, locked);
+        if let Some(tier) = self.node.tier() {
+            self.offload_after(tier, data, locked);
         }
         outcome
     }

@@ -47,8 +47,10 @@ impl ExecutionContext<'_> {
         let limit = live.atomic_memory_limit;
         if flags.contains(Flags::DENYOOM) && self.admission.limits_memory {
             // A refused write breaks atomicity, so only data that could never be kept count.
-            let ceiling =
-                || self.node.memory_target(live.maxmemory).saturating_add(limit.bytes as u64);
+            // The offloaded values of commands that were admitted may come on top of those.
+            let shares = if self.node.tier().is_some() { 2 } else { 1 };
+            let excess_max = (limit.bytes as u64).saturating_mul(shares);
+            let ceiling = || self.node.memory_target(live.maxmemory).saturating_add(excess_max);
             if memory::allocated() > ceiling() && self.node.keyspace.memory_used() > ceiling() {
                 return Err(limit.error());
             }

@@ -91,8 +91,7 @@ pub(crate) async fn wait(
                 deliver_pending(batch.worker);
                 batch.flush(stream).await?;
             }
-            transaction::exec(batch).await?;
-            Ok(true)
+            transaction::exec(batch).await
         }
         Wait::Node(id) => run_node_command(batch, stream, buffer, index, id).await,
     }
@@ -137,9 +136,13 @@ async fn run_node_command(
             batch.conn.depend_on_whole_log(batch.admission.role);
         }
     }
-    // The command may have made any key ready (`SWAPDB`).
-    let keyspace = batch.worker.node.keyspace;
-    if keyspace.has_ready() {
+    // The command may have made any key ready (`SWAPDB`). So may a suspended script, which only a
+    // write should wait for.
+    let node = &batch.worker.node;
+    let keyspace = node.keyspace;
+    if keyspace.has_ready()
+        && (node.commands.info(id).flags.contains(Flags::WRITE) || !node.barrier.has_long_guards())
+    {
         batch.conn.unserved_slots = keyspace.ready_slots();
     }
     batch.refresh_admission()?;

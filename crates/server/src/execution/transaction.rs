@@ -101,12 +101,34 @@ struct LockRequirements {
     common_flags: Flags,
 }
 
-/// Runs the queued commands and counts the `EXEC`.
-pub(crate) async fn exec(batch: &mut Batch<'_>) -> Result<(), CloseReason> {
+/// The outcome of locking a transaction's slots and running it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Attempt {
+    /// It has run, or was refused.
+    Done,
+    /// Nothing has run: a pause has started, or it now needs more locks.
+    Retry,
+    /// Nothing has run: it needs offloaded values.
+    LacksValues,
+}
+
+/// Runs the queued commands and counts the `EXEC`. Returns `false`, with the transaction still open,
+/// if the `EXEC` must be admitted again.
+pub(crate) async fn exec(batch: &mut Batch<'_>) -> Result<bool, CloseReason> {
     let id = CommandId(batch.conn.last_command);
     let started_at = Ticks::now();
     let start = batch.scratch.reply.len();
-    exec_queued(batch).await?;
+    let transaction = batch.conn.transaction.take().unwrap_or_default();
+    let watched = std::mem::take(&mut batch.conn.watched);
+    if exec_queued(batch, &transaction, &watched).await? == Attempt::LacksValues {
+        batch.conn.transaction = Some(transaction);
+        batch.conn.watched = watched;
+        return Ok(false);
+    }
+    // A transaction that was refused early has not ended yet.
+    if batch.conn.client.has_flag(mark::MULTI) {
+        batch.conn.end_transaction();
+    }
     if let Some(target) = batch.conn.deferred_replicaof.take() {
         let node = &batch.worker.node;
         node.replication.apply_replicaof(node, target).await;
@@ -118,23 +140,24 @@ pub(crate) async fn exec(batch: &mut Batch<'_>) -> Result<(), CloseReason> {
     *context.last_tick = started_at;
     context.record_stats(id, start, has_failed, argv);
     context.suppress_reply(start);
-    Ok(())
+    Ok(true)
 }
 
-async fn exec_queued(batch: &mut Batch<'_>) -> Result<(), CloseReason> {
-    let transaction = batch.conn.transaction.take().unwrap_or_default();
-    let watched = std::mem::take(&mut batch.conn.watched);
-    batch.conn.end_transaction();
+async fn exec_queued(
+    batch: &mut Batch<'_>,
+    transaction: &Transaction,
+    watched: &WatchedKeys,
+) -> Result<Attempt, CloseReason> {
     if transaction.is_aborted {
         reply_error(batch, ABORTED);
-        return Ok(());
+        return Ok(Attempt::Done);
     }
     let node = &batch.worker.node;
     if node.keyspace.has_snapshots() {
         loans::wait_for_all(batch.worker, batch.conn.db, transaction.commands()).await;
     }
     loop {
-        let needs = lock_requirements(node, &transaction, &watched);
+        let needs = lock_requirements(node, transaction, watched);
         let writes =
             needs.flags.contains(Flags::WRITE) || needs.flags.contains(Flags::MAY_REPLICATE);
         if node.pause.blocks(writes) {
@@ -146,27 +169,28 @@ async fn exec_queued(batch: &mut Batch<'_>) -> Result<(), CloseReason> {
             let worker = batch.worker;
             let _barrier_guard = worker.participant.enter();
             if let Some(text) = batch.context().admission(needs.flags) {
+                batch.conn.end_transaction();
                 if batch.context().retry_through_proxy(text).is_none() {
                     reply_error(batch, &execabort_error(text));
                 }
-                return Ok(());
+                return Ok(Attempt::Done);
             }
         }
-        if try_exec(batch, &transaction, &watched, &needs, writes).await? {
-            return Ok(());
+        let attempt = try_exec(batch, transaction, watched, &needs, writes).await?;
+        if attempt != Attempt::Retry {
+            return Ok(attempt);
         }
     }
 }
 
-/// Locks and runs the transaction. Returns `false`, with nothing executed, if a pause has started
-/// or the transaction now needs more locks.
+/// Locks and runs the transaction.
 async fn try_exec(
     batch: &mut Batch<'_>,
     transaction: &Transaction,
     watched: &WatchedKeys,
     needs: &LockRequirements,
     writes: bool,
-) -> Result<bool, CloseReason> {
+) -> Result<Attempt, CloseReason> {
     let node = &batch.worker.node;
     if needs.only_cluster && transaction.len() > 0 {
         return exec_cluster_only(batch, transaction).await;
@@ -177,21 +201,20 @@ async fn try_exec(
     if needs.whole_keyspace {
         let all_slots: Vec<Slot> = Slot::all().collect();
         batch.refresh_admission()?;
-        let has_run = node
+        let attempt = node
             .barrier
             .run_when(|| {
                 if node.pause.blocks(writes) {
-                    return Some(false);
+                    return Some(Attempt::Retry);
                 }
                 let mut locked = locking::try_lock_in_action(node, &all_slots)?;
                 // Slow commands may have delayed the action.
                 batch.admission.now = clock::unix_now();
-                run(batch, transaction, watched, needs, &mut locked);
-                Some(true)
+                Some(run(batch, transaction, watched, needs, &mut locked))
             })
             .await;
         batch.refresh_admission()?;
-        return Ok(has_run);
+        return Ok(attempt);
     }
     let worker = batch.worker;
     let locks = locking::lock(worker, &needs.slots);
@@ -200,16 +223,15 @@ async fn try_exec(
         Ok(locks) => locks,
         Err(text) => {
             reply_error(batch, &execabort_error(text));
-            return Ok(true);
+            return Ok(Attempt::Done);
         }
     };
     batch.refresh_admission()?;
     // A pause starts in a barrier action, so none can start after this check.
     if node.pause.blocks(writes) || follows_cross_slot_rules(node, needs.flags) {
-        return Ok(false);
+        return Ok(Attempt::Retry);
     }
-    run(batch, transaction, watched, needs, &mut locked);
-    Ok(true)
+    Ok(run(batch, transaction, watched, needs, &mut locked))
 }
 
 /// Runs a transaction of cluster commands without locks. Each may wait for the sentinels, as it
@@ -217,7 +239,7 @@ async fn try_exec(
 async fn exec_cluster_only(
     batch: &mut Batch<'_>,
     transaction: &Transaction,
-) -> Result<bool, CloseReason> {
+) -> Result<Attempt, CloseReason> {
     let node = &batch.worker.node;
     batch.refresh_admission()?;
     batch.scratch.reply.array(transaction.len());
@@ -240,7 +262,7 @@ async fn exec_cluster_only(
         context.finish_queued(*id, start, outcome, argv);
     }
     batch.refresh_admission()?;
-    Ok(true)
+    Ok(Attempt::Done)
 }
 
 fn reply_error(batch: &mut Batch<'_>, text: &str) {
@@ -326,7 +348,10 @@ fn run(
     watched: &WatchedKeys,
     needs: &LockRequirements,
     locked: &mut Locked<'static>,
-) {
+) -> Attempt {
+    if batch.context().lacks_values(transaction, locked) {
+        return Attempt::LacksValues;
+    }
     if begin(batch, transaction, watched, needs, locked) {
         for (id, args) in &transaction.queue {
             let mut context = batch.context();
@@ -336,6 +361,7 @@ fn run(
         }
         end(batch, locked);
     }
+    Attempt::Done
 }
 
 /// Checks that the transaction may run, and writes the reply header. Returns `false` if it may not.
@@ -346,6 +372,7 @@ fn begin(
     needs: &LockRequirements,
     locked: &mut Locked<'static>,
 ) -> bool {
+    batch.conn.end_transaction();
     if batch.conn.client.is_killed() {
         return false;
     }

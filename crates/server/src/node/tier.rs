@@ -8,8 +8,10 @@ use slotward_keyspace::{
 };
 use slotward_rdb::ReadLimits;
 use slotward_tier::Store;
+use slotward_types::UnixMillis;
 
 use crate::node::Node;
+use crate::node::live::spare_memory;
 use crate::services::tier::{Tier, TierStatus, score};
 
 /// Shares of `maxmemory`: below the first, any value may enter memory. Above the second, values are
@@ -19,6 +21,10 @@ pub(crate) const OFFLOAD_PERCENT: u64 = 90;
 const TIGHT_PERCENT: u64 = 97;
 /// The share of its capacity that the tier can fill with values, whatever garbage it has.
 const USABLE_PERCENT: u64 = 75;
+
+/// A time at which no key is about to expire. A node that cannot delete expired keys or refuse
+/// writes must offload such keys too.
+pub(crate) const BEFORE_ALL_EXPIRIES: UnixMillis = UnixMillis(0);
 
 /// A share of `maxmemory`.
 pub(crate) fn percent_of(bytes: u64, percent: u64) -> u64 {
@@ -77,9 +83,22 @@ impl Node {
         self.tier_usable_bytes().saturating_sub(used)
     }
 
-    /// Whether an index covers the key. Queries read such values where they cannot wait for the disk.
-    pub(crate) fn is_indexed(&self, db: DbIndex, key: &[u8], kind: Kind) -> bool {
-        db == DbIndex(0) && matches!(kind, Kind::Hash | Kind::Json) && self.search.covers(key)
+    /// Whether a query or a blocked command reads the key's value where it cannot wait for the disk.
+    pub(crate) fn must_stay_in_memory(&self, db: DbIndex, key: &[u8], kind: Kind) -> bool {
+        let is_indexed =
+            db == DbIndex(0) && matches!(kind, Kind::Hash | Kind::Json) && self.search.covers(key);
+        is_indexed || self.tier().is_some_and(|tier| tier.pins.contains(key))
+    }
+
+    /// Whether the tier is full, and the values that do not fit have nearly used up the memory of the
+    /// machine or container. A replica may exceed `maxmemory`, but its master can have many times that.
+    pub(crate) fn is_tier_overflowing(&self) -> bool {
+        let Some(tier) = self.tier() else { return false };
+        let live = self.live.load();
+        let available = live.machine.available_memory();
+        let limit = slotward_system::safe_maxmemory(available)
+            .max(live.maxmemory + spare_memory(&live.machine, live.maxmemory));
+        available > 0 && self.memory_counted() > limit && tier.store.is_full()
     }
 
     /// Ends a node with a tier that finds itself in an active region, whose merges read values in

@@ -110,6 +110,8 @@ pub(crate) enum LoadError {
     Search(String),
     #[error(transparent)]
     Note(#[from] slotward_crdt::Error),
+    #[error("the tier is full, and memory has no room for more; raise tier-size, or free its disk")]
+    TierFull,
     #[error("the loader thread exited")]
     ThreadExited,
     #[error("loading was cancelled")]
@@ -138,7 +140,8 @@ impl LoadError {
             LoadError::NoSuchDatabase(_)
             | LoadError::Function(_)
             | LoadError::Search(_)
-            | LoadError::Note(_) => true,
+            | LoadError::Note(_)
+            | LoadError::TierFull => true,
             LoadError::ThreadExited | LoadError::Stopped => false,
         }
     }

@@ -3,6 +3,7 @@
 //! A snapshot begins with the values that were in memory, so those stay there. The thread that
 //! usually offloads cannot tell them apart, nor reach the keyspace of a full sync.
 
+use std::sync::Once;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -12,6 +13,7 @@ use slotward_keyspace::{
 use slotward_tier::AppendError;
 
 use crate::node::live::LiveSettings;
+use crate::node::tier::BEFORE_ALL_EXPIRIES;
 use crate::platform::clock;
 
 const DISK_WAIT: Duration = Duration::from_millis(1);
@@ -23,13 +25,20 @@ pub(super) struct Spill<'l> {
     tiering: &'l dyn Tiering,
     live: &'l LiveSettings,
     sampler: Mutex<Sampler>,
+    full_warning: Once,
 }
 
 impl<'l> Spill<'l> {
     /// Returns `None` without a tier.
     pub(super) fn new(keyspace: &'l Keyspace, live: &'l LiveSettings) -> Option<Spill<'l>> {
         let sampler = Mutex::new(Sampler::new(0, false));
-        Some(Spill { keyspace, tiering: keyspace.tiering()?, live, sampler })
+        Some(Spill {
+            keyspace,
+            tiering: keyspace.tiering()?,
+            live,
+            sampler,
+            full_warning: Once::new(),
+        })
     }
 
     /// Whether further values belong in the tier.
@@ -41,13 +50,22 @@ impl<'l> Spill<'l> {
     pub(super) fn offload(&self, db: DbIndex, key: &Key<'_>, is_stopped: &dyn Fn() -> bool) {
         let attempt = || {
             let mut locked = Locked::from(self.keyspace.lock_blocking(key.slot));
-            let now = clock::unix_now();
+            let now = BEFORE_ALL_EXPIRIES;
             let limits = &self.live.data.limits;
             Db::new(self.keyspace, &mut locked, db, now, ExpiryPolicy::Ignore, limits).offload(key)
         };
-        // In a full tier, the value stays in memory: loading ignores `maxmemory`.
-        while is_wait(self.tiering, attempt()) && !is_stopped() {
+        let mut outcome = attempt();
+        while is_wait(self.tiering, outcome) && !is_stopped() {
             std::thread::sleep(DISK_WAIT);
+            outcome = attempt();
+        }
+        if outcome == Err(AppendError::Full) {
+            self.full_warning.call_once(|| {
+                tracing::warn!(
+                    "The tier is full, so the remaining values are loaded into memory regardless of \
+                     maxmemory. Raise tier-size, or free the disk of tier-dir"
+                );
+            });
         }
     }
 
@@ -61,7 +79,7 @@ impl<'l> Spill<'l> {
         let now = clock::unix_now();
         let mut victims = Vec::new();
         self.sampler.lock().sample(self.keyspace, now, (SAMPLED_KEYS, true), |handle, key| {
-            if key.can_offload(sizes, now) {
+            if key.can_offload(sizes, BEFORE_ALL_EXPIRIES) {
                 victims.push((handle.db, key.key.to_vec()));
             }
         });

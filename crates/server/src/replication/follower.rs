@@ -21,7 +21,7 @@ use slotward_types::{ReplId, ReplOffset};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, interval, timeout};
 
-use crate::execution::apply::{ApplyError, BatchApplier};
+use crate::execution::apply::{ApplyError, BatchApplier, OnHang};
 use crate::execution::script::{self, Functions};
 use crate::execution::worker::Worker;
 use crate::node::Node;
@@ -66,6 +66,8 @@ pub(super) enum LinkError {
     Stream(#[from] StreamError),
     #[error(transparent)]
     Apply(#[from] ApplyError),
+    #[error("the disk of tier-dir does not respond")]
+    TierHung,
     #[error("{0:#}")]
     Rollback(anyhow::Error),
 }
@@ -204,11 +206,13 @@ impl Follower {
                 self.full_sync(&mut wire, id, offset, framing).await?
             }
         };
+        let mut batches = BatchApplier::new(&self.worker);
+        batches.on_hang = OnHang::Interrupt;
         let streaming = Streaming {
             follower: self,
             wire,
             parser,
-            batches: BatchApplier::new(&self.worker),
+            batches,
             frames: framed.then(LinkDecoder::default),
             freshness: Freshness::default(),
             pending_fsync_ack: None,
@@ -446,7 +450,7 @@ impl Follower {
         &self,
         next: impl FnMut() -> Option<Vec<u8>> + Send + 'static,
     ) -> io::Result<LoadReceiver> {
-        load::start(self.node.keyspace.new_staging(), self.node.live.load_full(), next)
+        load::start(self.node.clone(), next)
     }
 
     async fn receive(

@@ -158,6 +158,12 @@ impl MasterLink {
         version
     }
 
+    /// Whether the target has changed, and the link to the previous one has not ended yet.
+    pub(crate) fn is_replaced(&self) -> bool {
+        let active_version = *self.active_version.borrow();
+        self.targets.borrow().version != active_version
+    }
+
     /// The current replication target.
     pub(crate) fn target(&self) -> Option<Arc<ReplicationTarget>> {
         self.targets.borrow().target.clone()

@@ -7,6 +7,7 @@ use slotward_keyspace::Keyspace;
 use slotward_search::StoredSearch;
 use tokio::sync::oneshot;
 
+use crate::node::Node;
 use crate::node::live::LiveSettings;
 use crate::persistence::load::{
     self, ExpiredKeyPolicy, LoadError, LoadProgress, RdbMetadata, STREAM_DB_AUX,
@@ -42,17 +43,25 @@ pub(crate) type LoadReceiver = oneshot::Receiver<Result<LoadedDataSet, LoadError
 
 /// Starts the loader thread. `next` returns the RDB chunk by chunk, and `None` at the end.
 pub(crate) fn start(
-    keyspace: Keyspace,
-    live: Arc<LiveSettings>,
-    next: impl FnMut() -> Option<Vec<u8>> + Send + 'static,
+    node: Arc<Node>,
+    mut next: impl FnMut() -> Option<Vec<u8>> + Send + 'static,
 ) -> io::Result<LoadReceiver> {
+    let keyspace = node.keyspace.new_staging();
+    let live = node.live.load_full();
     let (result_tx, outcome) = oneshot::channel();
     std::thread::Builder::new().name("load".into()).spawn(move || {
         // The shard has one copy fewer until the load ends, so it keeps its normal priority.
         allow_preemption();
+        let mut is_overflowing = false;
+        let next = || {
+            is_overflowing |= node.is_tier_overflowing();
+            if is_overflowing { None } else { next() }
+        };
         let source = ChunkReader { next, chunk: Vec::new(), position: 0 };
+        let outcome = load(keyspace, &live, source)
+            .map_err(|error| if is_overflowing { LoadError::TierFull } else { error });
         // The receiver is gone if the replication target changed.
-        let _sent = result_tx.send(load(keyspace, &live, source));
+        let _sent = result_tx.send(outcome);
     })?;
     Ok(outcome)
 }

@@ -556,6 +556,11 @@ impl Replication {
         self.replicas.disconnect_all();
     }
 
+    /// See [`MasterLink::is_replaced`].
+    pub(crate) fn is_link_replaced(&self) -> bool {
+        self.link.is_replaced()
+    }
+
     /// Leaves the shard and becomes an unassigned master.
     pub(crate) async fn detach(&self, node: &Node) {
         *self.identity.lock() = None;

@@ -20,10 +20,11 @@ use slotward_verify::Mark;
 use smallvec::SmallVec;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
-use crate::execution::apply::{Applier, ApplyError, BatchApplier, Failure, UnitBatch};
+use crate::execution::apply::{Applier, ApplyError, BatchApplier, Failure, OnHang, UnitBatch};
 use crate::execution::script;
 use crate::execution::worker::Worker;
 use crate::node::Node;
+use crate::persistence::load::LoadError;
 use crate::platform::clock;
 use crate::replication::follower::{Follower, LinkError, TICK, TargetReceiver};
 use crate::replication::wire::Wire;
@@ -61,9 +62,17 @@ impl Streaming<'_> {
         let mut ticks = interval(TICK);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut last_io = Instant::now();
+        let mut has_logged_overflow = false;
         self.apply_received().await?;
         loop {
             let link = self.follower.link();
+            let is_overflowing = self.follower.node.is_tier_overflowing();
+            if is_overflowing && !std::mem::replace(&mut has_logged_overflow, true) {
+                tracing::error!("replication is paused: {}", LoadError::TierFull);
+            }
+            // A replica cannot refuse writes, so its stream waits until the tier works again.
+            let is_paused =
+                is_overflowing || self.follower.node.is_above_limit_with_tier(TierStatus::Stalled);
             tokio::select! {
                 biased;
                 _ = targets.changed() => {
@@ -91,8 +100,7 @@ impl Streaming<'_> {
                     }
                     self.acknowledge(None).await?;
                 }
-                // A replica cannot refuse writes, so its stream waits until the tier works again.
-                ready = self.wire.stream.readable(), if !self.follower.node.is_above_limit_with_tier(TierStatus::Stalled) => {
+                ready = self.wire.stream.readable(), if !is_paused => {
                     ready?;
                     if self.wire.try_read()? {
                         last_io = Instant::now();
@@ -176,6 +184,11 @@ impl Streaming<'_> {
         self.wire.received.clear();
         match self.apply_units().await {
             Ok(requested) => ack_wanted |= requested,
+            // The data matches the log, so the next link can resume.
+            Err(LinkError::Apply(error)) if error.is_interrupted => {
+                self.follower.node.replication.wake();
+                return Err(LinkError::TierHung);
+            }
             Err(error) => {
                 if let LinkError::Apply(apply_error) = &error {
                     self.follower.on_apply_error(apply_error).await;
@@ -284,6 +297,7 @@ async fn apply_alone(worker: &Rc<Worker>, unit: &Unit<'_>) -> Result<(), ApplyEr
         // Masters before Redis 5 replicate scripts instead of their effects.
         return run_scripts(&mut applier, &commands, append).await;
     }
+    applier.on_hang = OnHang::Interrupt;
     applier.apply(&commands, append).await;
     applier.outcome()
 }

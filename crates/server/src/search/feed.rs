@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use slotward_keyspace::{Db, DbIndex, ExpiryPolicy, Locked};
 use slotward_search::Threads;
+use slotward_tier::Prefetch;
 use slotward_types::Slot;
 
 use super::Search;
@@ -20,6 +21,7 @@ use super::helpers::IndexingPool;
 use super::index::SearchIndex;
 use super::linking::link_vector_backlog;
 use super::renames::Rename;
+use super::scan::is_document;
 use crate::platform::barrier::Participant;
 use crate::platform::threads::{Yielder, lower_priority};
 use crate::platform::{clock, memory};
@@ -47,7 +49,7 @@ pub(crate) enum IndexProgress {
     Done,
     /// More work remains.
     More,
-    /// Stopped at a key in this locked slot.
+    /// Stopped at a key whose slot is locked, or whose value is being read.
     Blocked(Slot),
 }
 
@@ -70,13 +72,24 @@ impl Search {
         while self.inbox.has_pending_before(until) {
             let Some(key) = self.inbox.first() else { break };
             let slot = self.keyspace.key(&key).slot;
-            let taken = match &mut held {
-                Some(locked) if locked.holds(slot) => self.take_document(&key, locked),
-                _ => match self.keyspace.try_lock(slot) {
-                    Some(guard) => self.take_document(&key, &mut Locked::from(guard)),
-                    None => return IndexProgress::Blocked(slot),
-                },
+            let taken = {
+                let mut own_lock;
+                let locked = match &mut held {
+                    Some(locked) if locked.holds(slot) => &mut **locked,
+                    _ => {
+                        let Some(guard) = self.keyspace.try_lock(slot) else {
+                            return IndexProgress::Blocked(slot);
+                        };
+                        own_lock = Locked::from(guard);
+                        &mut own_lock
+                    }
+                };
+                if !self.prefetch_document(&key, locked) {
+                    return IndexProgress::Blocked(slot);
+                }
+                self.take_document(&key, locked)
             };
+            *self.document_read.lock() = None;
             if let Some((renames, copies)) = taken {
                 self.memory.measure(|| {
                     self.apply_renames(&renames);
@@ -88,6 +101,21 @@ impl Search {
             }
         }
         IndexProgress::Done
+    }
+
+    /// Reads a document that is offloaded, as it may be after `EXPIRE`. Returns `false` if the caller
+    /// must try again.
+    fn prefetch_document(&self, key: &[u8], locked: &mut Locked<'static>) -> bool {
+        // A transaction holds all slots, and cannot wait.
+        if self.keyspace.tiering().is_none() || locked.slots().nth(1).is_some() {
+            return true;
+        }
+        let mut view = self.view(locked);
+        let key = view.key(key);
+        let location = view.offloaded_at(&key).filter(|_| view.kind(&key).is_some_and(is_document));
+        let mut read = self.document_read.lock();
+        *read = location.map(|location| location.prefetch());
+        read.as_ref().is_none_or(Prefetch::is_done)
     }
 
     /// Dequeues a key whose slot is locked. Returns its document, and the renames that precede it.
@@ -127,7 +155,9 @@ impl Search {
         let indexes = self.catalog.read().indexes_for_key(key);
         let mut view = self.view(locked);
         let hashed_key = view.key(key);
-        let value = view.peek(&hashed_key);
+        // A value of another type may be offloaded.
+        let kind = view.kind(&hashed_key);
+        let value = if kind.is_some_and(is_document) { view.peek(&hashed_key) } else { None };
         let copy_document = |index: &SearchIndex| index.sources.read().copy(key, value.as_ref()?);
         indexes.into_iter().map(|index| (index.clone(), copy_document(&index))).collect()
     }

@@ -119,7 +119,7 @@ impl Loader {
         self.pending().first()?.as_deref().map(slot_of)
     }
 
-    /// Loads some rows without blocking. Returns false at a locked slot.
+    /// Loads some rows without blocking. Returns false at a locked slot or an offloaded document.
     pub(crate) fn try_load_slice(
         &mut self,
         (search, index): (&Search, &SearchIndex),
@@ -131,7 +131,14 @@ impl Loader {
             match self.next_slot().map(|slot| search.keyspace.try_lock(slot)) {
                 Some(Some(guard)) => {
                     let mut locked = Locked::from(guard);
-                    self.load_or_follow((search, index), &mut search.view(&mut locked), batch);
+                    let mut view = search.view(&mut locked);
+                    if search.keyspace.tiering().is_some()
+                        && let Some(Some(key)) = self.pending().first()
+                        && view.offloaded_at(&view.key(key)).is_some()
+                    {
+                        return false;
+                    }
+                    self.load_or_follow((search, index), &mut view, batch);
                 }
                 Some(None) => return false,
                 None => self.load_next(None, batch),

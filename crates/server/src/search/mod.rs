@@ -67,6 +67,8 @@ pub(crate) struct Search {
     rebuild_target: AtomicU64,
     /// Time of the indexer thread's last scan step, on the monotonic clock.
     thread_scanned_at: AtomicU64,
+    /// The offloaded document that the indexer waits for.
+    document_read: Mutex<Option<slotward_tier::Prefetch>>,
     /// `DEBUG PAUSE-INDEXING`
     pub(crate) is_scan_paused: AtomicBool,
     wakeup: Wakeup,
@@ -125,6 +127,7 @@ impl Search {
             rebuild_target: AtomicU64::new(0),
             cluster_definitions: Mutex::default(),
             thread_scanned_at: AtomicU64::new(0),
+            document_read: Mutex::default(),
             is_scan_paused: AtomicBool::new(false),
             wakeup: Wakeup::default(),
             query_threads: Arc::default(),

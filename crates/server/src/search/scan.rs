@@ -156,7 +156,7 @@ impl Search {
         let mut view = self.view(locked);
         let mut keys = Vec::new();
         view.scan_keys(slot, scan.cursor, &mut |entry| {
-            if is_document(entry) && self.covers(entry.key) {
+            if is_document(entry.kind) && self.covers(entry.key) {
                 keys.push(entry.key.to_vec());
             }
         });
@@ -189,7 +189,7 @@ impl Search {
         let catalog = self.catalog.read();
         // Keys in the inbox are indexed from there.
         let is_wanted = |entry: KeyRef<'_>| {
-            is_document(entry) && catalog.covers(entry.key) && !self.inbox.has(entry.key)
+            is_document(entry.kind) && catalog.covers(entry.key) && !self.inbox.has(entry.key)
         };
         view.scan_slot_if(slot, cursor, &is_wanted, &mut |entry| {
             for index in catalog
@@ -210,6 +210,6 @@ impl Search {
     }
 }
 
-fn is_document(entry: KeyRef<'_>) -> bool {
-    matches!(entry.kind, Kind::Hash | Kind::Json)
+pub(super) fn is_document(kind: Kind) -> bool {
+    matches!(kind, Kind::Hash | Kind::Json)
 }

@@ -41,6 +41,7 @@ use crate::cluster::control;
 use crate::execution::apply::{
     Applier, ApplyError, PREFETCH_GROUP, SingleKeyCommand, slot_of_unit,
 };
+use crate::execution::eviction::{self, MemoryStatus};
 use crate::execution::locking::{self, SharedGuard};
 use crate::execution::worker::Worker;
 use crate::node::Node;
@@ -499,7 +500,7 @@ impl MoveDriver {
                 if !self.staged.contains_key(&key) {
                     return Some(MoveEvent::StageFailed(key.id));
                 }
-                if let Err(error) = self.limit_wait(self.execute(&commands)).await.flatten() {
+                if let Err(error) = self.limit_wait(self.store(&commands)).await.flatten() {
                     // The machine has counted the piece as staged, and the cancel that follows is
                     // only a proposal. No commit may overtake it.
                     self.invalidated.insert(key.id);
@@ -596,14 +597,26 @@ impl MoveDriver {
         control::republish(&self.node);
     }
 
+    /// Like [`MoveDriver::execute`], but fails if the tier cannot take the data. The source may have
+    /// many times this node's memory, and still serves the slots.
+    async fn store(&self, commands: &[u8]) -> anyhow::Result<()> {
+        let node = &self.node;
+        let execute = Box::pin(self.execute(commands));
+        let Some(tier) = node.tier() else { return execute.await };
+        let is_stalled = node.is_above_limit_with_tier(TierStatus::Stalled);
+        anyhow::ensure!(!is_stalled, "memory is full, and the disk of tier-dir does not work");
+        let is_full = node.is_above_limit_with_tier(TierStatus::Full)
+            && eviction::evict_slice(&self.worker) == MemoryStatus::Full;
+        anyhow::ensure!(!is_full, "memory and the tier are full; raise tier-size");
+        tier.unless_hung(execute, || true).await.context("the disk of tier-dir does not respond")?
+    }
+
     /// Executes commands of the source, and appends them to our log.
     ///
     /// A failed command is not appended, since our replicas and our own AOF could not apply it either.
     /// What it leaves behind is cleared with the slots when the move is cancelled.
     async fn execute(&self, commands: &[u8]) -> anyhow::Result<()> {
         let node = &self.node;
-        let is_stalled = node.is_above_limit_with_tier(TierStatus::Stalled);
-        anyhow::ensure!(!is_stalled, "memory is full, and the disk of tier-dir does not work");
         let mut parser = node.log_parser(ReplOffset(0), 0);
         parser.feed(commands);
         let mut applier = Applier::new(&self.worker);

@@ -17,6 +17,7 @@ use super::Options;
 use super::target::{Target, target_error};
 use crate::cluster::open_slots::InFlightKey;
 use crate::execution::call::{CommandResult, NodeCall};
+use crate::execution::tier;
 use crate::platform::clock;
 
 /// Maximum number of attempts without the slot's lock.
@@ -98,6 +99,7 @@ impl Transfer<'_> {
         linked: &mut Vec<PendingKey>,
     ) -> Result<Vec<PendingKey>, CmdError> {
         let worker = call.worker;
+        tier::try_prefetch_keys(call, keys.iter().map(|key| &key.name[..])).await?;
         let mut batch = Vec::new();
         let mut changed = Vec::new();
         for key in keys {

@@ -1,5 +1,6 @@
 //! Runs queries on this node's indexes, one time slice at a time.
 
+use std::iter::once;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -136,7 +137,7 @@ impl RunningQuery {
     }
 
     /// Non-blocking variant of [`RunningQuery::step`] for query threads. Returns false at a locked
-    /// slot.
+    /// slot or an offloaded document.
     pub(super) fn try_step(
         &mut self,
         search: &Search,
@@ -217,6 +218,7 @@ pub(super) async fn read<R>(
     key: &[u8],
     read: impl FnOnce(&mut Db<'_>) -> Option<R>,
 ) -> Option<R> {
+    tier::prefetch_keys(call, DbIndex(0), once(key)).await;
     call.in_slot(slot_of(key), DbIndex(0), |view, _| read(view)).await
 }
 
@@ -238,6 +240,7 @@ impl Match<'_> {
     ) -> Option<R> {
         loop {
             let key = &self.key;
+            tier::prefetch_keys(call, DbIndex(0), once(&**key)).await;
             let result = call.in_slot(slot_of(key), DbIndex(0), |view, call| {
                 match call.node.search.locate(self.index, (self.locator, key), self.as_of) {
                     Location::Unchanged => {

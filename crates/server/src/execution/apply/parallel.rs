@@ -13,12 +13,12 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
 use slotward_replication::Unit;
-use slotward_tier::Prefetch;
 use tokio::sync::Notify;
 
 use super::schedule::{Lane, Schedule, Scheduler};
 use super::unit_batch::{MayAddRules, UnitBatch};
-use super::{Applier, Failure, prepare_tier};
+use super::{Applier, ApplyError, Failure, OnHang, prepare_tier};
+use crate::execution::tier::Prepared;
 use crate::execution::worker::Worker;
 use crate::node::Node;
 use crate::platform::barrier::LongBarrierGuard;
@@ -36,8 +36,6 @@ const LANES_PER_THREAD: usize = 2;
 /// A unit with more bytes per argument, or in total, would cost more to copy than a batch saves.
 const BYTES_PER_ARGUMENT_MAX: usize = 4 << 10;
 const UNIT_BYTES_MAX: usize = 1 << 20;
-/// The offloaded values that are read ahead of a batch. Any others are read unit by unit.
-const PREFETCH_BYTES_MAX: usize = 3 << 20;
 
 /// Receives each applied batch in order, with its failed commands. Their units and all others ran.
 pub(crate) trait OnApplied: FnMut(&UnitBatch, &[Failure]) {}
@@ -50,6 +48,7 @@ pub(crate) struct BatchApplier {
     worker: Rc<Worker>,
     /// Whether other threads may help. That costs CPU time, and the order between slots.
     pub(crate) is_behind: bool,
+    pub(crate) on_hang: OnHang,
     filling: UnitBatch,
     /// The buffers of the last batch that ran on several threads.
     spare: UnitBatch,
@@ -64,6 +63,7 @@ impl BatchApplier {
         BatchApplier {
             worker: worker.clone(),
             is_behind: false,
+            on_hang: OnHang::Wait,
             filling: UnitBatch::default(),
             spare: UnitBatch::default(),
             running: None,
@@ -105,21 +105,25 @@ impl BatchApplier {
         if self.filling.bytes().is_empty() {
             return Ok(());
         }
-        let worker = &self.worker;
-        let batch = &mut self.filling;
         // The guard would make barrier actions wait for the disk too.
-        let commands = (0..batch.len()).flat_map(|unit| batch.commands(unit));
-        let commands = commands.map(|command| (command.id, command.db, command.argv));
-        let values = prepare_tier(worker, commands, PREFETCH_BYTES_MAX).await;
+        let values = self.prepare_from(0).await.inspect_err(|_| self.filling.clear())?;
+        let worker = &self.worker;
         let long_guard = worker.long_guard();
-        let threads = if self.is_behind { threads_for(&worker.node, batch.weight()) } else { 1 };
+        // A batch that must wait for more values runs in order, so that it can be interrupted.
+        let may_share = self.is_behind && values.units_left == 0;
+        let threads = if may_share { threads_for(&worker.node, self.filling.weight()) } else { 1 };
         if threads == 1 {
-            let mut failures = Vec::new();
-            Applier::new(worker).apply_units(batch, 0..batch.len(), &mut failures).await;
-            on_applied(batch, &failures);
-            batch.clear();
+            let failures = self.apply_in_order(values).await;
+            if let Some(stop) = failures.last().filter(|failure| failure.error.is_interrupted) {
+                self.filling.truncate(stop.unit);
+            }
+            if !self.filling.bytes().is_empty() {
+                on_applied(&self.filling, &failures);
+            }
+            self.filling.clear();
             return failures.into_iter().next().map_or(Ok(()), Err);
         }
+        let batch = &mut self.filling;
         let slots = (0..batch.len()).map(|unit| batch.slots(unit));
         let schedule = self.scheduler.schedule(slots, (threads * LANES_PER_THREAD) as u16);
         let batch = std::mem::replace(batch, std::mem::take(&mut self.spare));
@@ -133,6 +137,38 @@ impl BatchApplier {
         shared.recruit(&worker.node, 0);
         self.running = Some((shared, long_guard));
         Ok(())
+    }
+
+    /// Reads ahead for the current batch, from this unit on.
+    async fn prepare_from(&self, unit: usize) -> Result<Prepared, Failure> {
+        let units = (unit..self.filling.len()).map(|unit| self.filling.calls(unit));
+        let values = prepare_tier(&self.worker, units, self.on_hang).await;
+        values.ok_or_else(|| Failure { unit, error: ApplyError::interrupted() })
+    }
+
+    /// Applies the current batch on this thread. `values` are those of its first units.
+    async fn apply_in_order(&self, mut values: Prepared) -> Vec<Failure> {
+        let batch = &self.filling;
+        let mut applier = Applier::new(&self.worker);
+        applier.on_hang = self.on_hang;
+        let mut failures = Vec::new();
+        let mut start = 0;
+        loop {
+            let end = batch.len() - values.units_left;
+            applier.apply_units(batch, start..end, &mut failures).await;
+            drop(values);
+            if end == batch.len() || failures.last().is_some_and(|last| last.error.is_interrupted) {
+                return failures;
+            }
+            start = end;
+            values = match self.prepare_from(start).await {
+                Ok(values) => values,
+                Err(failure) => {
+                    failures.push(failure);
+                    return failures;
+                }
+            };
+        }
     }
 
     /// Applies all queued units.
@@ -180,7 +216,7 @@ struct SharedBatch {
     schedule: Schedule,
     progress: Mutex<Progress>,
     on_wave_end: Notify,
-    _values: Vec<Prefetch>,
+    _values: Prepared,
 }
 
 #[derive(Default)]

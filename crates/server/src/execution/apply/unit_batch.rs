@@ -8,6 +8,7 @@ use slotward_replication::Unit;
 use slotward_resp::{Args, Span};
 use slotward_types::{ReplOffset, Slot};
 
+use crate::execution::tier::StreamCommand;
 use crate::execution::transaction::follows_cross_slot_rules;
 use crate::node::Node;
 
@@ -38,6 +39,9 @@ struct Ends {
     commands: u32,
     keys: u32,
     slots: u32,
+    bytes: usize,
+    /// The database that is selected there.
+    db: u16,
 }
 
 struct StoredCommand {
@@ -122,6 +126,21 @@ impl UnitBatch {
         })
     }
 
+    /// Like [`UnitBatch::commands`], without their first keys.
+    pub(super) fn calls(&self, unit: usize) -> impl Iterator<Item = StreamCommand<'_>> {
+        self.commands(unit).map(|command| (command.id, command.db, command.argv))
+    }
+
+    /// Keeps only the first `len` units, and the stream up to their end. No unit may be added
+    /// until it is cleared.
+    pub(super) fn truncate(&mut self, len: usize) {
+        self.units.truncate(len);
+        let Some(last) = self.units.last() else { return self.clear() };
+        self.end.0 -= (self.bytes.len() - last.bytes) as u64;
+        self.bytes.truncate(last.bytes);
+        self.db = last.db;
+    }
+
     /// Adds a unit. Returns `false`, with nothing changed, if it may need more than its keys' slots
     /// or has an invalid command.
     pub(super) fn try_push(
@@ -152,7 +171,8 @@ impl UnitBatch {
         if !unit.is_empty() {
             let [commands, keys, slots] =
                 [self.commands.len(), self.keys.len(), self.slots.len()].map(|len| len as u32);
-            self.units.push(Ends { commands, keys, slots });
+            let bytes = self.bytes.len() + unit.bytes().len();
+            self.units.push(Ends { commands, keys, slots, bytes, db: unit.db });
         }
         self.bytes.extend_from_slice(unit.bytes());
         self.db = unit.db;

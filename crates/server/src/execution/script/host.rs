@@ -14,6 +14,7 @@ use super::copies::DebugSandbox;
 use super::history::SHORT_RUN;
 use super::module::ModuleCall;
 use super::registry::{HeldLocks, ScriptHandle};
+use super::values::ScriptValues;
 use crate::execution::admission::OUT_OF_MEMORY;
 use crate::execution::call::{CommandInfo, Exec};
 use crate::execution::data_command::DataCall;
@@ -32,7 +33,7 @@ const SLICE_MICROS: f64 = 100.0;
 /// Number of slices a script may run without yielding while a barrier action is pending.
 const BARRIER_GRACE_SLICES: u64 = SHORT_RUN.as_micros() as u64 / SLICE_MICROS as u64;
 
-const KILLED: &str = "ERR Script killed by user with SCRIPT KILL...";
+pub(super) const KILLED: &str = "ERR Script killed by user with SCRIPT KILL...";
 /// Ends an abandoned attempt, whose reply is discarded.
 const ABANDONED: &str = "ERR The script will run again";
 const NOT_LOCAL: &str = "ERR Script attempted to access a non local key in a cluster node";
@@ -73,6 +74,7 @@ impl ScriptLocks {
 pub(super) struct Session {
     pub(super) locks: ScriptLocks,
     pub(super) waiting_for: Option<ScriptWait>,
+    pub(super) values: Option<Box<ScriptValues>>,
     /// Acquiring the multi-slot lock timed out.
     pub(super) multi_slot_timed_out: bool,
     /// The script has started speculatively.
@@ -82,6 +84,9 @@ pub(super) struct Session {
     /// `maxmemory` was exceeded when the script started.
     pub(super) is_out_of_memory: bool,
     pub(super) has_written: bool,
+    /// With a tier: whether a write has run, or an enclosing transaction may have run one.
+    /// `has_written` is set before the first write waits for its values.
+    pub(super) has_run_write: bool,
     /// Propagation is currently disabled.
     pub(super) skips_propagation: bool,
     pub(super) slice_start: Ticks,
@@ -109,12 +114,14 @@ impl Session {
         Session {
             locks,
             waiting_for: None,
+            values: None,
             multi_slot_timed_out: false,
             has_speculated: false,
             flags: None,
             read_only: false,
             is_out_of_memory: false,
             has_written: false,
+            has_run_write: false,
             skips_propagation: false,
             slice_start: now,
             slice_ticks: (SLICE_MICROS * clock::ticks_per_micro()) as u64,
@@ -309,6 +316,9 @@ impl ScriptHost<'_, '_> {
         reply: &mut Reply,
     ) -> Result<(), CallError> {
         let key = self.lock_keys(id, info, argv)?;
+        if self.context.node.tier().is_some() {
+            self.require_values(id, argv)?;
+        }
         if self.context.conn.speculation.is_some()
             && !self.context.prepare_undo((id, info), argv, &mut self.session.locks.locked)
         {

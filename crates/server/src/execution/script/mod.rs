@@ -32,6 +32,7 @@ mod replay;
 mod running;
 pub(crate) mod start;
 mod thread;
+mod values;
 
 pub(crate) use debug::Debug;
 pub(crate) use forwarded::{cache_text, is_missing, prepare_forwarding};

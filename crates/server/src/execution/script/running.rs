@@ -15,6 +15,7 @@ use super::host::{ScriptHost, ScriptLocks, ScriptWait, Session};
 use super::machines::Interpreter;
 use super::registry::ScriptHandle;
 use super::thread::{OFFLOAD_AFTER, ScriptThread};
+use super::values::wait_for_values;
 use crate::execution::batch::Batch;
 use crate::execution::call::CommandResult;
 use crate::execution::conn::ReplyMode;
@@ -256,7 +257,11 @@ pub(super) fn check_busy(batch: &Batch<'_>, handle: &Arc<ScriptHandle>) {
 /// Waits for the resource that the script needs, or yields.
 async fn wait(batch: &mut Batch<'_>, session: &mut Session) {
     check_busy(batch, session.handle.as_ref().expect("a suspended script is registered"));
-    wait_for_locks(batch.worker, session).await;
+    if session.lacks_values() {
+        Box::pin(wait_for_values(batch, session)).await;
+    } else {
+        wait_for_locks(batch.worker, session).await;
+    }
 }
 
 /// Acquires what the session waits for. The caller has a long barrier guard.

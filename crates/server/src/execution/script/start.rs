@@ -119,6 +119,7 @@ impl ExecutionContext<'_> {
             self.begin_speculation();
         }
         session.has_speculated = self.conn.speculation.is_some();
+        session.has_run_write = in_transaction;
         session.sandbox = sandbox;
         session.flags = callee.flags;
         session.is_out_of_memory = is_oom;
@@ -152,7 +153,7 @@ impl ExecutionContext<'_> {
         }
         if self.node.tier().is_some()
             && let Some(locks) = locks
-            && let Some(flow) = self.check_script_values(id, argv, &mut locks.locked)
+            && let Some(flow) = self.check_declared_values(id, argv, &mut locks.locked)
         {
             return Err(flow);
         }

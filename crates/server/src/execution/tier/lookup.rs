@@ -1,12 +1,13 @@
 //! Finds the offloaded values that commands will need.
 
 use slotward_commands::{CommandId, Flags, parse_integer};
-use slotward_keyspace::{Db, DbIndex, ExpiryPolicy, Key, Locked};
+use slotward_keyspace::{Db, DbIndex, ExpiryPolicy, Key, Locked, loaded_bytes};
 use slotward_resp::Args;
-use slotward_tier::Location;
+use slotward_tier::{Location, Prefetch};
 use slotward_types::{Slot, UnixMillis};
 
 use crate::execution::call::Exec;
+use crate::execution::worker::Worker;
 use crate::node::Node;
 use crate::node::live::LiveSettings;
 
@@ -33,15 +34,51 @@ pub(super) fn view<'a>(
     Db::new(node.keyspace, locked, db, now, ExpiryPolicy::Ignore, &live.data.limits)
 }
 
+/// The declared keys whose values a command needs.
+pub(super) fn needed_keys<'a>(
+    node: &Node,
+    id: CommandId,
+    argv: Args<'a>,
+) -> impl Iterator<Item = &'a [u8]> + use<'a> {
+    let registry = node.commands.registry();
+    let info = node.commands.info(id);
+    let may_read = !matches!(info.exec, Exec::Node(_)) || info.flags.contains(Flags::WRITE);
+    let mut indexes = Vec::new();
+    if may_read
+        && registry.command(id).needs_values(argv)
+        && registry.key_indexes(id, argv, &mut indexes).is_err()
+    {
+        // The handler reports invalid key arguments.
+        indexes.clear();
+    }
+    indexes.into_iter().filter_map(move |index| argv.get(index))
+}
+
+/// Where a key's value is, if it is offloaded. Waits for its slot, so the caller must hold none.
+pub(super) async fn locate(worker: &Worker, db: DbIndex, key: &[u8]) -> Option<Location> {
+    let node = &worker.node;
+    let key = node.keyspace.key(key);
+    let (_barrier_guard, guard) = worker.lock(key.slot).await;
+    let mut locked = Locked::from(guard);
+    let live = node.live.load();
+    view(node, &live, &mut locked, db, UnixMillis(0)).offloaded_at(&key)
+}
+
+/// Keeps these records in memory, if all have been read. Another client may have read them, and
+/// could otherwise drop them before they are used.
+pub(crate) fn hold(locations: &[Location]) -> Option<Vec<Prefetch>> {
+    locations.iter().map(|location| location.find_prefetch().filter(Prefetch::is_done)).collect()
+}
+
 /// Collects the records of commands' declared keys. Its user is inside the barrier.
 pub(super) struct Lookup<'a> {
     node: &'a Node,
     live: &'a LiveSettings,
-    /// The slots that the user holds. Others are locked one at a time.
+    /// The slots that the user holds. Others are locked one at a time, or skipped.
     locked: &'a mut Locked<'static>,
-    pub(super) db: DbIndex,
+    db: DbIndex,
     locations: Vec<Location>,
-    /// The size of the records, counting repeated ones again.
+    /// The size of their values, counting repeated ones again.
     pub(super) bytes: usize,
 }
 
@@ -63,28 +100,18 @@ impl<'a> Lookup<'a> {
             true => find(self.locked),
             false => lock_briefly(self.node, key.slot).and_then(|mut locked| find(&mut locked)),
         };
-        self.bytes += location.as_ref().map_or(0, Location::bytes);
+        self.bytes += location.as_ref().map_or(0, loaded_bytes);
         self.locations.extend(location);
     }
 
     /// Adds a command's keys, if it needs their values. Follows `SELECT`.
     pub(super) fn add_command(&mut self, id: CommandId, argv: Args<'_>) {
         let node = self.node;
-        let registry = node.commands.registry();
-        let row = registry.command(id);
-        let info = node.commands.info(id);
-        if matches!(info.exec, Exec::Node(_)) && !info.flags.contains(Flags::WRITE) {
-            if row.name == "select" {
-                self.select(argv);
-            }
-            return;
+        if node.commands.registry().command(id).name == "select" {
+            self.select(argv);
         }
-        let mut indexes = Vec::new();
-        // The handler reports invalid key arguments.
-        if row.needs_values(argv) && registry.key_indexes(id, argv, &mut indexes).is_ok() {
-            for key in indexes.into_iter().filter_map(|index| argv.get(index)) {
-                self.add_key(&node.keyspace.key(key));
-            }
+        for key in needed_keys(node, id, argv) {
+            self.add_key(&node.keyspace.key(key));
         }
     }
 

@@ -5,18 +5,21 @@
 //! **Invariant:** a command's result never depends on whether its values were prefetched. The keyspace
 //! reads any that were not, at the cost of blocking its thread.
 
-mod clients;
+mod checks;
 mod compactor;
 mod lookup;
 mod offloader;
+mod placement;
 mod streams;
+mod waits;
 
 use std::sync::Arc;
 
 use crate::node::Node;
 
-pub(crate) use clients::{Loads, prefetch_keys, wait_for_room, wait_for_values};
-pub(crate) use streams::prepare_to_apply;
+pub(crate) use lookup::hold;
+pub(crate) use streams::{Prepared, StreamCommand, prepare_to_apply};
+pub(crate) use waits::{Loads, prefetch_keys, try_prefetch_keys, wait_for_room, wait_for_values};
 
 /// Opens the tier and starts its threads, if there is a `tier-dir`.
 pub(crate) fn start(node: &Arc<Node>) -> anyhow::Result<()> {

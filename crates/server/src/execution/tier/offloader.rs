@@ -8,12 +8,14 @@ use std::time::{Duration, Instant};
 
 use slotward_keyspace::{KeyHandle, Sampler, SizeRange};
 use slotward_tier::{AppendError, Garbage};
+use slotward_types::UnixMillis;
 use smallvec::SmallVec;
 
 use super::lookup::{lock_briefly, view};
+use crate::execution::eviction;
 use crate::node::Node;
 use crate::node::live::LiveSettings;
-use crate::node::tier::{OFFLOAD_PERCENT, percent_of};
+use crate::node::tier::{BEFORE_ALL_EXPIRIES, OFFLOAD_PERCENT, percent_of};
 use crate::platform::barrier::Participant;
 use crate::platform::clock;
 use crate::platform::threads::{Yielder, pin_to_cpus};
@@ -170,16 +172,24 @@ impl Offloader<'_> {
         }
     }
 
+    /// The time from which a key must have enough TTL left to be worth a write.
+    fn ttl_origin(&self) -> UnixMillis {
+        if eviction::is_enforced(self.node) { clock::unix_now() } else { BEFORE_ALL_EXPIRIES }
+    }
+
     /// Adds candidates. Returns the number of keys that it has looked at.
     fn sample(&mut self) -> usize {
         let node = self.node;
         let sizes = SizeRange::of(node.keyspace.tiering().expect("the tier is open"));
         let now = clock::unix_now();
         let _barrier_guard = self.participant.enter();
+        let ttl_origin = self.ttl_origin();
         let request = (KEYS_PER_SAMPLE, false);
         let sample = self.sampler.sample(node.keyspace, now, request, |handle, key| {
             self.lap.sampled_bytes += key.memory() as u64;
-            if key.can_offload(sizes, now) && !node.is_indexed(handle.db, key.key, key.kind()) {
+            if key.can_offload(sizes, ttl_origin)
+                && !node.must_stay_in_memory(handle.db, key.key, key.kind())
+            {
                 self.candidates.push((score(&key), handle));
             }
         });
@@ -232,11 +242,13 @@ impl Offloader<'_> {
         };
         let mut db = view(node, live, &mut locked, handle.db, clock::unix_now());
         let Some(key) = db.find_sampled(handle) else { return Ok(0) };
-        if score(&key) < sampled_score || node.is_indexed(handle.db, key.key, key.kind()) {
+        if score(&key) < sampled_score || node.must_stay_in_memory(handle.db, key.key, key.kind()) {
             return Ok(0);
         }
         let key = SmallVec::<[u8; 64]>::from_slice(key.key);
-        db.offload(&node.keyspace.key(&key))
+        drop(db);
+        view(node, live, &mut locked, handle.db, self.ttl_origin())
+            .offload(&node.keyspace.key(&key))
     }
 
     /// A tier whose garbage is about to be freed is only slow, and no reason to evict.
@@ -281,7 +293,9 @@ impl Offloader<'_> {
         tier.spares_offloaded.store(!frees_disk && !frees_memory, Ordering::Relaxed);
         let has_written =
             std::mem::replace(&mut self.written_bytes, usage.written_bytes) != usage.written_bytes;
-        let is_needed = live.maxmemory > 0 && self.node.memory_counted() > live.maxmemory;
+        tier.is_exhausted.store(self.shortage == Some(TierStatus::Exhausted), Ordering::Relaxed);
+        let is_needed = tier.store.is_busy()
+            || live.maxmemory > 0 && self.node.memory_counted() > live.maxmemory;
         let is_waiting = self.shortage.is_none() || tier.store.queued_bytes() > 0;
         if has_written || !is_needed || !is_waiting {
             self.progress_at = Instant::now();

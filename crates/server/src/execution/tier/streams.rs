@@ -2,44 +2,61 @@
 //! another region.
 
 use slotward_commands::CommandId;
-use slotward_keyspace::{DbIndex, Locked};
+use slotward_keyspace::{DbIndex, loaded_bytes};
 use slotward_resp::Args;
 use slotward_tier::Prefetch;
 
-use super::lookup::Lookup;
+use super::lookup::{hold, locate, needed_keys};
 use crate::execution::eviction::RETRY_DELAY;
 use crate::execution::worker::Worker;
 use crate::node::Node;
 use crate::services::tier::{Tier, TierStatus};
 
-/// Waits for room in memory, and reads the values of these commands. Commands beyond `bytes_max` of
-/// values are left out. Keep the result until they have run.
+/// A command of a stream, with its database.
+pub(crate) type StreamCommand<'a> = (CommandId, DbIndex, Args<'a>);
+
+/// No further unit is read ahead once the values have this size.
+const READ_AHEAD_BYTES: usize = 3 << 20;
+
+/// The values of a stream's next units. Keep it until they have run.
+#[derive(Default)]
+pub(crate) struct Prepared {
+    /// The number of units at the end that it does not cover. It covers at least one.
+    pub(crate) units_left: usize,
+    _values: Vec<Prefetch>,
+}
+
+/// Waits for room in memory, and reads the values of the first of these units. The caller holds no
+/// slot. Cancel safe.
 pub(crate) async fn prepare_to_apply<'a>(
     worker: &Worker,
     tier: &Tier,
-    commands: impl Iterator<Item = (CommandId, DbIndex, Args<'a>)>,
-    bytes_max: usize,
-) -> Vec<Prefetch> {
+    mut units: impl ExactSizeIterator<Item = impl Iterator<Item = StreamCommand<'a>>>,
+) -> Prepared {
     let node = &worker.node;
     while must_wait(node) {
         tier.wakeup.notify();
         tokio::time::sleep(RETRY_DELAY).await;
     }
-    let locations = {
-        let _barrier_guard = worker.participant.enter();
-        let live = node.live.load();
-        let mut no_slots = Locked::new();
-        let mut lookup = Lookup::new(node, &live, &mut no_slots, DbIndex(0));
+    let mut locations = Vec::new();
+    let mut bytes = 0;
+    while bytes < READ_AHEAD_BYTES
+        && let Some(commands) = units.next()
+    {
         for (id, db, argv) in commands {
-            if lookup.bytes >= bytes_max {
-                break;
+            for key in needed_keys(node, id, argv) {
+                if let Some(location) = locate(worker, db, key).await {
+                    bytes += loaded_bytes(&location);
+                    locations.push(location);
+                }
             }
-            lookup.db = db;
-            lookup.add_command(id, argv);
         }
-        lookup.finish()
+    }
+    let values = match hold(&locations) {
+        Some(values) => values,
+        None => tier.prefetch(&locations).await,
     };
-    if locations.is_empty() { Vec::new() } else { tier.prefetch(&locations).await }
+    Prepared { units_left: units.len(), _values: values }
 }
 
 /// A link must be able to finish what it has received, because a role change waits for that. Beside a

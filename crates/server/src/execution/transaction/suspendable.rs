@@ -8,7 +8,7 @@ use slotward_keyspace::Locked;
 use slotward_resp::Args;
 use slotward_types::Slot;
 
-use super::{LockRequirements, Transaction, begin, end, execabort_error, reply_error};
+use super::{Attempt, LockRequirements, Transaction, begin, end, execabort_error, reply_error};
 use crate::execution::batch::Batch;
 use crate::execution::call::Exec;
 use crate::execution::conn::CloseReason;
@@ -17,6 +17,7 @@ use crate::execution::script::{self, ScriptLocks};
 use crate::execution::watched::WatchedKeys;
 use crate::execution::worker::Worker;
 use crate::platform::barrier::BarrierGuard;
+use crate::services::clients::mark;
 
 /// The replies of the scripts that were killed in an abandoned attempt, by position in the queue.
 type KilledScripts = BTreeMap<usize, Vec<u8>>;
@@ -29,7 +30,7 @@ pub(super) async fn try_exec(
     watched: &WatchedKeys,
     needs: &LockRequirements,
     writes: bool,
-) -> Result<bool, CloseReason> {
+) -> Result<Attempt, CloseReason> {
     let worker = batch.worker;
     let node = &batch.worker.node;
     let all: Vec<Slot> = if needs.whole_keyspace { Slot::all().collect() } else { Vec::new() };
@@ -51,12 +52,17 @@ pub(super) async fn try_exec(
                 Ok(locks) => locks,
                 Err(text) => {
                     reply_error(batch, &execabort_error(text));
-                    return Ok(true);
+                    return Ok(Attempt::Done);
                 }
             };
         batch.refresh_admission()?;
         if node.pause.blocks(writes) {
-            return Ok(false);
+            return Ok(Attempt::Retry);
+        }
+        // After an abandoned attempt, the transaction has ended and cannot be admitted again.
+        let is_open = batch.conn.client.has_flag(mark::MULTI);
+        if is_open && batch.context().lacks_values(transaction, &mut locks.locked) {
+            return Ok(Attempt::LacksValues);
         }
         // Checked under the locks, because a function may have been replaced meanwhile.
         let is_speculative = !exclusive && !is_cluster && !keeps_to_its_keys(worker, transaction);
@@ -70,10 +76,10 @@ pub(super) async fn try_exec(
         }
         if !begin(batch, transaction, watched, needs, &mut locks.locked) {
             batch.context().end_speculation();
-            return Ok(true);
+            return Ok(Attempt::Done);
         }
         if run(batch, transaction, (locks, barrier_guard), &mut killed).await {
-            return Ok(true);
+            return Ok(Attempt::Done);
         }
         exclusive = true;
     }

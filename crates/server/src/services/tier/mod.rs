@@ -3,28 +3,37 @@
 //! `execution::tier` offloads, loads and compacts.
 
 mod file;
+mod lanes;
+mod pins;
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
+use std::time::Duration;
 
 use anyhow::Context;
 use slotward_config::Settings;
 use slotward_encryption::EphemeralCipher;
 use slotward_keyspace::SampledKey;
 use slotward_tier::{Geometry, Location, Prefetch, Store};
-use tokio::sync::Semaphore;
 
 use crate::platform::threads::Wakeup;
 use crate::services::disk_health::DiskHealth;
 use file::TierFile;
+use lanes::Lanes;
+pub(crate) use lanes::{Lane, LaneUser, Permit, total_loaded_bytes};
+pub(crate) use pins::PinnedKey;
+use pins::Pins;
+
+/// The reply to a command that has given up on a read.
+pub(crate) const DISK_HUNG: &str = "MISCONF The value is offloaded, and the disk of tier-dir does not respond. See the server log.";
+/// How often a task that waits for a read checks whether it still should.
+pub(crate) const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The default `tier-size`: ten times the data, at a space amplification of 2.
 const CAPACITY_PER_MAXMEMORY: u64 = 20;
 const DEFAULT_CAPACITY_BYTES_MIN: u64 = 256 << 20;
 
-/// For commands that load up to this many bytes, how many may do so at once. That bounds memory, and
-/// keeps a large command from delaying small ones.
-const LANES: [(usize, usize); 3] = [(64 << 10, 128), (4 << 20, 4), (usize::MAX, 1)];
 /// The reads that one command may have in the queue, so that those of others get their turn.
 const QUEUED_READS_MAX: usize = 32;
 
@@ -71,9 +80,12 @@ pub(crate) struct Tier {
     /// Eviction pauses once the offloaded values are down to this size, until the tier has been
     /// judged again. It would otherwise outrun the compaction that makes it unnecessary.
     pub(crate) eviction_floor_bytes: AtomicU64,
+    /// Whether sampling finds next to nothing to offload. Writers then offload their own values.
+    pub(crate) is_exhausted: AtomicBool,
     /// Whether a read has been pending for `disk-timeout-ms`.
     pub(crate) is_read_hung: AtomicBool,
-    lanes: [Semaphore; LANES.len()],
+    pub(crate) pins: Pins,
+    pub(crate) lanes: Lanes,
     /// Commands that have waited for values, and for memory.
     pub(crate) load_waits: AtomicU64,
     pub(crate) room_waits: AtomicU64,
@@ -112,7 +124,9 @@ impl Tier {
             spares_offloaded: AtomicBool::new(false),
             eviction_floor_bytes: AtomicU64::new(0),
             is_read_hung: AtomicBool::new(false),
-            lanes: LANES.map(|(_, commands)| Semaphore::new(commands)),
+            pins: Pins::default(),
+            lanes: Lanes::new(),
+            is_exhausted: AtomicBool::new(false),
             load_waits: AtomicU64::new(0),
             room_waits: AtomicU64::new(0),
         });
@@ -122,11 +136,15 @@ impl Tier {
 
     #[inline]
     pub(crate) fn status(&self) -> TierStatus {
-        TierStatus::ALL[usize::from(self.status.load(Ordering::Relaxed))]
+        match TierStatus::ALL[usize::from(self.status.load(Ordering::Relaxed))] {
+            // A writer has offloaded values since, whose memory is about to be free.
+            TierStatus::Exhausted if self.store.queued_bytes() > 0 => TierStatus::Working,
+            status => status,
+        }
     }
 
     pub(crate) fn set_status(&self, status: TierStatus) {
-        if status == self.status() {
+        if status as u8 == self.status.load(Ordering::Relaxed) {
             return;
         }
         self.status.store(status as u8, Ordering::Relaxed);
@@ -149,21 +167,15 @@ impl Tier {
         self.file.is_direct
     }
 
-    /// The size up to which loading more than `bytes` makes a command wait no longer for its turn.
-    pub(crate) fn lane_bytes(bytes: usize) -> usize {
-        LANES
-            .iter()
-            .map(|(max, _)| *max)
-            .find(|max| bytes <= *max && *max < usize::MAX)
-            .unwrap_or(0)
+    /// Reads these records for a script, a stream or a node command. They stay in memory until the
+    /// result is dropped.
+    pub(crate) async fn prefetch(&self, locations: &[Location]) -> Vec<Prefetch> {
+        let _permit = self.lanes.enter(Lane::of(LaneUser::Other, locations)).await;
+        Tier::read(locations).await
     }
 
-    /// Reads these records. They stay in memory until the result is dropped.
-    pub(crate) async fn prefetch(&self, locations: &[Location]) -> Vec<Prefetch> {
-        let bytes: usize = locations.iter().map(Location::bytes).sum();
-        let lane = LANES.iter().position(|(max, _)| bytes <= *max).expect("the last has no limit");
-        // The caller runs its command as soon as this returns, which frees the memory.
-        let _permit = self.lanes[lane].acquire().await;
+    /// Like [`Tier::prefetch`], for a caller that has a [`Permit`].
+    pub(crate) async fn read(locations: &[Location]) -> Vec<Prefetch> {
         let mut reads = Vec::with_capacity(locations.len());
         for location in locations {
             if let Some(oldest) = reads.len().checked_sub(QUEUED_READS_MAX) {
@@ -175,6 +187,23 @@ impl Tier {
             read.await;
         }
         reads
+    }
+
+    /// Awaits `work`, which must be cancel safe. Returns `None` once a read hangs and `may_give_up`.
+    pub(crate) async fn unless_hung<T>(
+        &self,
+        work: impl Future<Output = T>,
+        may_give_up: impl Fn() -> bool,
+    ) -> Option<T> {
+        let mut work = pin!(work);
+        loop {
+            if let Ok(output) = tokio::time::timeout(CHECK_INTERVAL, &mut work).await {
+                return Some(output);
+            }
+            if self.is_read_hung.load(Ordering::Relaxed) && may_give_up() {
+                return None;
+            }
+        }
     }
 
     /// Deletes the file. Values stay readable until the process exits.

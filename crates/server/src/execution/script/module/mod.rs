@@ -107,7 +107,13 @@ pub(crate) async fn run_parked(
     if let Err(error) = context.route_script((id, argv, info.flags), slots, &mut locks) {
         return Ok(matches!(context.reject(id, &error.to_string()), Flow::Next));
     }
-    drop(run_locked(batch, id, argv, locks.expect("acquired above"), &mut barrier_guard).await);
+    let mut locks = locks.expect("acquired above");
+    if node.tier().is_some()
+        && let Some(flow) = context.check_declared_values(id, argv, &mut locks.locked)
+    {
+        return Ok(matches!(flow, Flow::Next));
+    }
+    drop(run_locked(batch, id, argv, locks, &mut barrier_guard).await);
     Ok(true)
 }
 
