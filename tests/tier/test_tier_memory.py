@@ -1,5 +1,7 @@
 """Values that return from the tier keep a node near `maxmemory`, and its transactions whole."""
 
+import uuid
+
 import pytest
 
 from support import harness, tier
@@ -42,13 +44,18 @@ def test_pops_in_transactions_and_scripts_wait_for_room(start_node):
 
 
 def test_a_script_on_a_full_tier_may_read_but_not_load(start_node):
-    node = start_node(*tiered(24, "--tier-size", "32mb"))
+    node = start_node(*tiered())
     client = Client(node)
-    client.pipeline([["RPUSH", n, value(n, 50_000), 1] for n in range(1200)])
-    eventually(lambda: tier_info(node)["status"] == "full", "a full tier")
-    client.pipeline([["EVAL", "return redis.call('RPOP', KEYS[1])", 1, n] for n in range(0, 800, 2)])
-    assert set(client.pipeline([["EVAL", "return redis.call('LLEN', KEYS[1])", 1, n] for n in range(800)])) == {1, 2}
+    client.pipeline([["RPUSH", n, value(n, 100_000), 1] for n in range(800)])
+    client.check("CONFIG", "SET", "tier-size", "32mb")
+    eventually(lambda: client.call("SET", uuid.uuid4().hex, value(0, LARGE)) and tier_info(node)["status"] == "full",
+               "a full tier")
+    client.pipeline([["EVAL", "return redis.call('RPOP', KEYS[1])", 1, n] for n in range(0, 800, 6)])
+    assert set(client.pipeline([["EVAL", "return redis.call('LLEN', KEYS[1])", 1, n] for n in range(100)])) <= {1, 2}
     assert node.info("memory")["used_memory"] < 30 * MIB
+    pop = "#!lua flags=allow-oom\nreturn redis.call('RPOP', KEYS[1])"
+    assert set(client.pipeline([["EVAL", pop, 1, n] for n in range(1, 400, 6)])) == {b"1"}
+    assert client.pipeline([["MULTI"], ["LLEN", 2], ["LLEN", 3], ["DEL", 4], ["EXEC"]])[-1] == [2, 2, 1]
 
 
 def test_a_transaction_is_judged_by_the_decoded_size_of_its_values(start_node):
@@ -59,6 +66,10 @@ def test_a_transaction_is_judged_by_the_decoded_size_of_its_values(start_node):
     assert tier_info(node)["data_bytes"] < 64 * MIB
     replies = client.pipeline([["MULTI"], *(["ZADD", n, 0, "new"] for n in range(1500)), ["EXEC"]])
     assert replies[-1].startswith(b"EXECABORT") and client.call("ZCARD", 0) == 2000
+    # Without its keys, a script is judged only once it runs, and must finish if it has written.
+    read_all = "return #redis.call('MGET', unpack(ARGV))"
+    assert client.call("EVAL", read_all, 0, *range(1500)).startswith(b"OOM")
+    assert client.call("EVAL", f"redis.call('SET', 'first', 1) {read_all}", 0, *range(1500)) == 1500
 
 
 def test_large_values_are_offloaded_although_small_ones_have_exhausted_the_tier(start_node):

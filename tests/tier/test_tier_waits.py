@@ -146,6 +146,7 @@ def test_scripts_and_digests_leave_the_worker_free_while_the_disk_hangs(start_fa
     client = tier.fill(node, KEYS)
     first, second, third, *_ = on_disk(node)
     digest, one_digest, reader, writer, consumer = (Client(node) for _ in range(5))
+    client.check("CONFIG", "SET", "maxmemory", "64mb")
     consumer.send_all([["BLPOP", "queue", 0]])
     node.disk.break_down("hung")
     reads = tier_info(node)["reads"]
@@ -184,3 +185,16 @@ def test_a_replica_with_a_hung_tier_takes_orders_and_resumes(start_node, start_f
     Client(replica).check("REPLICAOF", HOST, master.port)
     tier.wait_same(master, replica)
     assert master.info("stats")["sync_full"] == 1
+
+
+def test_cross_slot_scripts_wait_for_one_that_waits_for_the_disk(start_faulty):
+    node = start_faulty(*tier.OFFLOAD_ALL, "--cluster-enabled", "yes")
+    node.call("CLUSTER", "ADDSLOTSRANGE", 0, 16383)
+    eventually(lambda: node.call("SET", "ready", 1), "the slots")
+    tier.fill(node, 1000)
+    numbers = on_disk(node)[:3]
+    node.disk.delay_transfers(200)
+    clients = [Client(node) for _ in numbers]
+    for client, n in zip(clients, numbers):
+        client.send_all([["EVAL", f"redis.call('INCR', KEYS[1]) {GET_UNDECLARED}", 1, f"count:{n}", f"key:{n}"]])
+    assert [client.read() for client in clients] == [value(n) for n in numbers]

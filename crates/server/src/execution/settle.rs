@@ -30,6 +30,10 @@ impl ExecutionContext<'_> {
     /// Rejects a known command without executing it.
     #[cold]
     pub(crate) fn reject(&mut self, id: CommandId, text: &str) -> Flow {
+        if let Some(loads) = &mut self.conn.loads {
+            // The next command must not wait for this one's values.
+            loads.wanted.clear();
+        }
         if let Some(flow) = self.retry_through_proxy(text) {
             return flow;
         }

@@ -1,6 +1,7 @@
 //! Suspending, resuming and finishing a running script.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use slotward_commands::{CmdError, CommandId};
@@ -142,7 +143,9 @@ impl ExecutionContext<'_> {
         let run = Run {
             has_speculated: session.has_speculated,
             is_exclusive: session.locks.exclusive.is_some() || self.is_abandoned(),
-            is_short: session.handle.as_ref().is_none_or(|handle| handle.running_for() < SHORT_RUN),
+            // A script that waits for the disk is suspended even while a barrier action is pending.
+            is_short: session.values.is_none()
+                && session.handle.as_ref().is_none_or(|handle| handle.running_for() < SHORT_RUN),
         };
         self.worker.script_history.record(argv, &run);
     }
@@ -300,6 +303,11 @@ pub(super) async fn wait_for_locks(worker: &Worker, session: &mut Session) {
                     return;
                 }
                 tokio::time::sleep(Duration::from_millis(1)).await;
+                // A holder that waits for the disk does not wait for us, so the attempts start over.
+                let tier = worker.node.tier();
+                if tier.is_some_and(|tier| tier.delays_multi_slot_lock.load(Ordering::Relaxed)) {
+                    return;
+                }
             }
             session.multi_slot_timed_out = true;
         }

@@ -10,6 +10,7 @@ use std::sync::atomic::Ordering;
 use slotward_commands::{CommandId, Flags};
 use slotward_keyspace::DbIndex;
 use slotward_resp::Args;
+use slotward_script::ScriptFlags;
 use slotward_tier::{AppendError, Location, Prefetch};
 
 use super::host::{CallError, KILLED, ScriptHost, ScriptWait, Session};
@@ -67,14 +68,19 @@ impl ScriptHost<'_, '_> {
         if let Some(text) = values.error.take() {
             return Err(text.into());
         }
-        if is_write && !session.has_run_write && context.cannot_load() {
+        let allows_oom = session.flags.is_some_and(|flags| flags.contains(ScriptFlags::ALLOW_OOM));
+        if is_write && !session.has_run_write && !allows_oom && context.cannot_load() {
             return Err(OUT_OF_MEMORY.into());
         }
         if let Some(reads) = tier::hold(&locations) {
             values.held = reads;
             return Ok(());
         }
-        context.admission.live.atomic_memory_limit.check(total_loaded_bytes(&locations))?;
+        let limit = context.admission.live.atomic_memory_limit;
+        if let Err(error) = limit.check(total_loaded_bytes(&locations)) {
+            // A script that has written must go on, so its command reads the values one by one.
+            return if session.has_run_write { Ok(()) } else { Err(error.into()) };
+        }
         values.held.clear();
         values.wanted = locations;
         Err(CallError::WouldBlock)
@@ -115,11 +121,15 @@ pub(super) async fn wait_for_values(batch: &Batch<'_>, session: &mut Session) {
     let values = session.values.as_mut().expect("the script has asked for values");
     let locations = std::mem::take(&mut values.wanted);
     tier.load_waits.fetch_add(1, Ordering::Relaxed);
+    let is_exclusive = session.locks.exclusive.is_some();
+    if is_exclusive {
+        tier.delays_multi_slot_lock.store(true, Ordering::Relaxed);
+    }
     let mut prefetch = pin!(tier.prefetch(&locations));
     while values.error.is_none() {
         if let Ok(reads) = tokio::time::timeout(CHECK_INTERVAL, &mut prefetch).await {
             values.held = reads;
-            return;
+            break;
         }
         check_busy(batch, handle);
         // A script that has written must not stop halfway, unless its master has been replaced.
@@ -130,5 +140,8 @@ pub(super) async fn wait_for_values(batch: &Batch<'_>, session: &mut Session) {
         } else if may_fail && tier.is_read_hung.load(Ordering::Relaxed) {
             values.error = Some(DISK_HUNG);
         }
+    }
+    if is_exclusive {
+        tier.delays_multi_slot_lock.store(false, Ordering::Relaxed);
     }
 }

@@ -5,8 +5,8 @@ use slotward_keyspace::Locked;
 use slotward_resp::Args;
 use slotward_tier::Location;
 
-use super::lookup::Lookup;
-use super::waits::{may_load, must_wait_for_room};
+use super::lookup::{Lookup, may_load};
+use super::waits::must_wait_for_room;
 use crate::execution::admission::OUT_OF_MEMORY;
 use crate::execution::call::{CommandInfo, Exec};
 use crate::execution::data_command::DataCall;
@@ -85,11 +85,14 @@ impl ExecutionContext<'_> {
         }
         let mut lookup = Lookup::new(self.node, &self.admission.live, locked, self.conn.db);
         transaction.commands().for_each(|(id, argv)| lookup.add_command(id, argv));
+        let needs_room = lookup.needs_room;
         let locations = lookup.finish();
         if locations.is_empty() && self.conn.loads.is_none() {
             return false;
         }
-        !self.conn.loads.get_or_insert_default().claim(locations)
+        let loads = self.conn.loads.get_or_insert_default();
+        loads.needs_room = needs_room;
+        !loads.claim(locations)
     }
 
     /// Checks the values of a data command whose slots are locked. Returns `None` if it may run.
@@ -146,7 +149,10 @@ impl ExecutionContext<'_> {
         {
             return Some(self.reject_or_abort(id, info.flags, &error.to_string()));
         }
-        let needs_room = self.any_command(&info, may_load);
+        let needs_room = match &self.conn.loads {
+            Some(loads) if info.flags.contains(Flags::RUNS_QUEUE) => loads.needs_room,
+            _ => may_load(&info),
+        };
         // A script on its own may only read, so it is refused at its first write.
         if needs_room && !matches!(info.exec, Exec::Script(_)) && self.cannot_load() {
             return Some(self.reject_or_abort(id, info.flags, OUT_OF_MEMORY));

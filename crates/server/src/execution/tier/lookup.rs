@@ -6,7 +6,7 @@ use slotward_resp::Args;
 use slotward_tier::{Location, Prefetch};
 use slotward_types::{Slot, UnixMillis};
 
-use crate::execution::call::Exec;
+use crate::execution::call::{CommandInfo, Exec};
 use crate::execution::worker::Worker;
 use crate::node::Node;
 use crate::node::live::LiveSettings;
@@ -32,6 +32,16 @@ pub(super) fn view<'a>(
     now: UnixMillis,
 ) -> Db<'a> {
     Db::new(node.keyspace, locked, db, now, ExpiryPolicy::Ignore, &live.data.limits)
+}
+
+/// Whether the command may bring values back into memory. Even a write that only removes elements
+/// does, and so does any access by a module.
+pub(super) fn may_load(info: &CommandInfo) -> bool {
+    match info.exec {
+        Exec::Script(invocation) => !invocation.read_only,
+        Exec::Module(_) => true,
+        _ => info.flags.contains(Flags::WRITE),
+    }
 }
 
 /// The declared keys whose values a command needs.
@@ -80,6 +90,8 @@ pub(super) struct Lookup<'a> {
     locations: Vec<Location>,
     /// The size of their values, counting repeated ones again.
     pub(super) bytes: usize,
+    /// Whether a command [may load](may_load) one of them.
+    pub(super) needs_room: bool,
 }
 
 impl<'a> Lookup<'a> {
@@ -89,7 +101,7 @@ impl<'a> Lookup<'a> {
         locked: &'a mut Locked<'static>,
         db: DbIndex,
     ) -> Lookup<'a> {
-        Lookup { node, live, locked, db, locations: Vec::new(), bytes: 0 }
+        Lookup { node, live, locked, db, locations: Vec::new(), bytes: 0, needs_room: false }
     }
 
     pub(super) fn add_key(&mut self, key: &Key<'_>) {
@@ -110,9 +122,11 @@ impl<'a> Lookup<'a> {
         if node.commands.registry().command(id).name == "select" {
             self.select(argv);
         }
+        let bytes_before = self.bytes;
         for key in needed_keys(node, id, argv) {
             self.add_key(&node.keyspace.key(key));
         }
+        self.needs_room |= self.bytes > bytes_before && may_load(node.commands.info(id));
     }
 
     fn select(&mut self, argv: Args<'_>) {

@@ -6,14 +6,14 @@ use std::pin::pin;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use slotward_commands::{CmdError, CommandLookup, Flags};
+use slotward_commands::{CmdError, CommandLookup};
 use slotward_keyspace::{DbIndex, Locked, loaded_bytes};
 use slotward_tier::{Location, Prefetch};
 
 use super::lookup::{self, Lookup};
 use crate::execution::backpressure::is_above_target;
 use crate::execution::batch::Batch;
-use crate::execution::call::{CommandInfo, CommandResult, Exec, NodeCall};
+use crate::execution::call::{CommandResult, NodeCall};
 use crate::execution::conn::CloseReason;
 use crate::execution::eviction::RETRY_DELAY;
 use crate::node::Node;
@@ -32,7 +32,7 @@ const HOLD_TIME_MAX: Duration = Duration::from_millis(250);
 #[derive(Default)]
 pub(crate) struct Loads {
     /// The records that the current command must wait for.
-    pub(super) wanted: Vec<Location>,
+    pub(crate) wanted: Vec<Location>,
     /// Whether it may bring their values into memory.
     pub(super) needs_room: bool,
     /// Whether it has just found room in memory. Its own request does not count while it is parked, so
@@ -75,16 +75,6 @@ impl Held {
         }
         *self = Held::default();
         wait.await
-    }
-}
-
-/// Whether the command may bring values back into memory. Even a write that only removes elements
-/// does, and so does any access by a module.
-pub(super) fn may_load(info: &CommandInfo) -> bool {
-    match info.exec {
-        Exec::Script(invocation) => !invocation.read_only,
-        Exec::Module(_) => true,
-        _ => info.flags.contains(Flags::WRITE),
     }
 }
 
@@ -245,11 +235,10 @@ fn add_pipelined(batch: &Batch<'_>, buffer: &[u8], index: usize, loads: &mut Loa
             && node.commands.info(id).arity.accepts(argv.len())
             && bytes + lookup.bytes < bytes_max
         {
-            let bytes_before = lookup.bytes;
             lookup.add_command(id, argv);
-            loads.needs_room |= lookup.bytes > bytes_before && may_load(node.commands.info(id));
         }
     }
+    loads.needs_room |= lookup.needs_room;
     loads.wanted.extend(lookup.finish().into_iter().take_while(|location| {
         bytes += loaded_bytes(location);
         bytes <= bytes_max

@@ -84,6 +84,8 @@ pub(crate) struct Tier {
     pub(crate) is_exhausted: AtomicBool,
     /// Whether a read has been pending for `disk-timeout-ms`.
     pub(crate) is_read_hung: AtomicBool,
+    /// Whether the script that holds the multi-slot lock waits for a read.
+    pub(crate) delays_multi_slot_lock: AtomicBool,
     pub(crate) pins: Pins,
     pub(crate) lanes: Lanes,
     /// Commands that have waited for values, and for memory.
@@ -124,6 +126,7 @@ impl Tier {
             spares_offloaded: AtomicBool::new(false),
             eviction_floor_bytes: AtomicU64::new(0),
             is_read_hung: AtomicBool::new(false),
+            delays_multi_slot_lock: AtomicBool::new(false),
             pins: Pins::default(),
             lanes: Lanes::new(),
             is_exhausted: AtomicBool::new(false),
