@@ -105,6 +105,7 @@ def test_a_broken_disk_refuses_writes_and_loses_nothing(start_faulty, fault):
     refused = set(tier.write(client, range(20_000, 23_000)))
     assert refused and tier_info(node)["status"] == "stalled" and node.info("stats")["evicted_keys"] == 0
     eventually(lambda: node.info("persistence")["slotward_disk_status"] == fault, "the verdict")
+    eventually(lambda: f"the disk of tier is {fault}" in node.log, "the log to name tier-dir")
     if fault == "hung":
         reply = client.call(*read_command(number))
         assert isinstance(reply, Error) and b"tier-dir does not respond" in reply

@@ -1,5 +1,6 @@
 """Values that return from the tier keep a node near `maxmemory`, and its transactions whole."""
 
+import time
 import uuid
 
 import pytest
@@ -95,3 +96,19 @@ def test_values_that_expire_soon_are_offloaded_by_a_replica_and_a_restart(start_
     for node in (replica, master.start()):
         eventually(lambda node=node: not node.info("persistence")["loading"], "loading")
         assert peak_mib(node) < 50
+
+
+def test_a_stalled_full_sync_takes_no_memory_from_the_masters_keys(start_node):
+    node = start_node(*tiered(20, "--rdbcompression", "no", "--repl-diskless-sync-delay", 0))
+    client, replica = tier.fill(node, 2400, size=20_000), Client(node)
+    offloaded = tier_info(node)["keys"]
+    replica.check("REPLCONF", "capa", "eof")
+    replica.send_all([["PSYNC", "?", -1]])
+    # The snapshot stalls among the offloaded values, which come last.
+    replica.file.read(20 * MIB)
+    # Buffers are exempt for a moment after any snapshot.
+    end = time.monotonic() + 3
+    while time.monotonic() < end:
+        client.check("SET", "small", 1)
+        time.sleep(0.05)
+    assert tier_info(node)["keys"] < offloaded + 100

@@ -39,6 +39,8 @@ pub(crate) struct MemoryState {
     overhead: AtomicI64,
     /// Monotonic time at which a snapshot was last seen running; 0 once it has drained.
     snapshot_seen_at: AtomicU64,
+    /// The snapshots that have left the keyspace, but still write the values of the tier.
+    pub(crate) finishing_snapshots: AtomicU64,
 }
 
 impl MemoryState {
@@ -141,10 +143,14 @@ impl Node {
         self.limit_client_buffers(&live);
     }
 
+    fn is_snapshot_running(&self) -> bool {
+        self.keyspace.has_snapshots() || self.memory.finishing_snapshots.load(Ordering::Relaxed) > 0
+    }
+
     /// Memory that snapshots hold. They share frozen and flushed values with the keyspace, so it
     /// cannot be summed up: it is estimated as all growth outside the keyspace.
     fn snapshot_bytes(&self) -> u64 {
-        if self.keyspace.has_snapshots() {
+        if self.is_snapshot_running() {
             self.memory.snapshot_seen_at.store(clock::boot_now().0, Ordering::Relaxed);
         } else if self.memory.snapshot_seen_at.load(Ordering::Relaxed) == 0 {
             return 0;
@@ -163,7 +169,7 @@ impl Node {
     /// Updates the baseline of [`Node::snapshot_bytes`]. Call periodically.
     pub(crate) fn measure_overhead(&self) {
         let seen_at = &self.memory.snapshot_seen_at;
-        if !self.keyspace.has_snapshots()
+        if !self.is_snapshot_running()
             && clock::boot_now().0 >= seen_at.load(Ordering::Relaxed) + SNAPSHOT_DRAIN_MS
         {
             seen_at.store(0, Ordering::Relaxed);

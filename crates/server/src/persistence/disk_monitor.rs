@@ -38,15 +38,16 @@ pub(crate) fn tick(node: &Node, elapsed: Millis) {
         tier.is_read_hung.store(is_hung, Ordering::Relaxed);
     }
     let has_changed = status != disk.status();
+    let last_directory = disk.directory(&settings);
     disk.set_fault(fault);
     match status {
         _ if !has_changed => {}
-        DiskStatus::Healthy => tracing::warn!("the disk of {} works again", settings.dir),
+        DiskStatus::Healthy => tracing::warn!("the disk of {last_directory} works again"),
         _ => tracing::error!(
             event = "disk-failed",
             advice = "repair or replace this disk; the node recovers by itself once it works",
             "the disk of {} is {}: {}",
-            settings.dir,
+            disk.directory(&settings),
             status.name(),
             disk.cause()
         ),

@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use slotward_config::Settings;
 use slotward_encryption::key_store;
 use slotward_failover::DiskStatus;
 use slotward_persistence::{Disk, FileSink, FileSource};
@@ -26,6 +27,8 @@ const TIER_FILE: &str = "the file in tier-dir";
 pub(crate) struct DiskFault {
     pub(crate) status: DiskStatus,
     pub(crate) cause: String,
+    /// Whether it is the disk of `tier-dir`, rather than that of `dir`.
+    is_in_tier: bool,
 }
 
 /// One writer of files, such as the AOF.
@@ -75,7 +78,8 @@ impl DiskUser {
                 io::ErrorKind::ReadOnlyFilesystem => DiskStatus::ReadOnly,
                 _ => DiskStatus::Failing,
             };
-            DiskFault { status, cause: format!("cannot write {}: {error}", self.name) }
+            let cause = format!("cannot write {}: {error}", self.name);
+            DiskFault { status, cause, is_in_tier: self.name == TIER_FILE }
         });
     }
 
@@ -87,7 +91,7 @@ impl DiskUser {
     /// The fault to report if this user is blocked.
     pub(crate) fn hung(&self) -> DiskFault {
         let cause = format!("a {} of {} has not returned in time", self.call, self.name);
-        DiskFault { status: DiskStatus::Hung, cause }
+        DiskFault { status: DiskStatus::Hung, cause, is_in_tier: self.name == TIER_FILE }
     }
 
     /// Updates [`DiskUser::blocked_for`]. `elapsed` is the time since the last check.
@@ -182,6 +186,12 @@ impl DiskHealth {
     /// Why the disk is unhealthy; empty if it is not.
     pub(crate) fn cause(&self) -> String {
         self.fault.lock().as_ref().map(|fault| fault.cause.clone()).unwrap_or_default()
+    }
+
+    /// The directory whose disk is unhealthy; `dir` if none is.
+    pub(crate) fn directory<'s>(&self, settings: &'s Settings) -> &'s str {
+        let is_in_tier = self.fault.lock().as_ref().is_some_and(|fault| fault.is_in_tier);
+        if is_in_tier { &settings.tier_dir } else { &settings.dir }
     }
 
     /// Replaces a local copy of cluster-wide state. Waits for that only briefly, because role changes

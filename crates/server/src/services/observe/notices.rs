@@ -32,7 +32,7 @@ const REJECTION_CAUSES: [RejectionCause; 4] = [
     RejectionCause {
         kind: "MISCONF",
         why: "writes are refused: they could not be saved to disk",
-        advice: "check the disk of the data directory (dir) and its free space; INFO persistence shows what failed",
+        advice: "check the disks of the data directory (dir) and of any tier-dir, and their free space; INFO persistence shows what failed",
     },
     RejectionCause {
         kind: "NOREPLICAS",
