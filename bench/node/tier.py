@@ -164,6 +164,13 @@ def read_costs(server: harness.Process, depth: int) -> Mapping[str, Callable[[],
             "one read by dd": lambda: disk_read_cost(server)}
 
 
+def ring_read_costs(folder: str, rounds: int) -> None:
+    server = slotward(folder, *TIERED, "--tier-io-uring", "yes").start()
+    write(server, KEYS)
+    print("GET with tier-io-uring, µs of CPU time:", medians(read_costs(server, 1), rounds))
+    server.stop()
+
+
 def offloaded(folder: str, rounds: int) -> None:
     with memory_limit("slotward") as our_limit, memory_limit("kvrocks") as its_limit, contextlib.ExitStack() as stack:
         ours = slotward(folder, *TIERED, "--rdbcompression", "no", "--repl-diskless-sync-delay", 0)
@@ -227,6 +234,7 @@ def main() -> None:
         in_memory(folder, rounds)
         memory_per_key(folder)
         latency_beside_slow_reads(folder, rounds)
+        ring_read_costs(folder, rounds)
         offloaded(folder, rounds)
 
 

@@ -21,7 +21,7 @@ mod tests;
 
 pub use device::{AUTH_TAG_BYTES, Cipher, Device, NONCE_BYTES, PAGE_BYTES};
 pub use format::Item;
-pub use prefetch::{Prefetch, ReadRequest};
+pub use prefetch::{AsyncRead, Prefetch, ReadRequest};
 pub use scan::{Selection, Victim};
 pub use segment::{Location, Record};
 pub use store::{AppendError, Garbage, Geometry, Purpose, Store, Usage};

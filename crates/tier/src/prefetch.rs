@@ -1,4 +1,4 @@
-//! Reads a record ahead of its use, on another thread.
+//! Reads a record ahead of its use, without blocking its user.
 //!
 //! The result stays with its segment while anyone holds a [`Prefetch`], and [`Location::read`] finds
 //! it there. A location never has other contents, so a prefetched value cannot be out of date: a key
@@ -6,19 +6,39 @@
 
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::task::{Context, Poll, Waker};
 
 use parking_lot::Mutex;
 
+use crate::device::AlignedBuffer;
 use crate::segment::Location;
 
 /// One read, shared by all who need the record.
 pub(crate) struct Read {
     location: Location,
     record: OnceLock<Vec<u8>>,
+    /// Whether [`ReadRequest::perform`] has been called. A second thread would only wait as well.
+    has_thread: AtomicBool,
     waiters: Mutex<Vec<Waker>>,
+}
+
+impl Read {
+    /// Stores the record, unless another attempt was faster.
+    fn publish(&self, record: Vec<u8>) {
+        self.record.get_or_init(|| {
+            let counter = &self.location.segment.shared.counters.prefetched_bytes;
+            counter.fetch_add(record.len() as u64, Ordering::Relaxed);
+            record
+        });
+        let waiters = std::mem::take(&mut *self.waiters.lock());
+        waiters.into_iter().for_each(Waker::wake);
+    }
+
+    fn submit(self: &Arc<Self>) {
+        self.location.segment.shared.device.submit(ReadRequest(Arc::downgrade(self)));
+    }
 }
 
 impl Drop for Read {
@@ -40,6 +60,11 @@ impl Prefetch {
     /// Whether [`Location::read`] would not block.
     pub fn is_done(&self) -> bool {
         self.record().is_some()
+    }
+
+    /// Has the device's threads read the record too, because an [`AsyncRead`] is overdue.
+    pub fn resubmit(&self) {
+        self.0.submit();
     }
 
     pub(crate) fn record(&self) -> Option<&[u8]> {
@@ -70,21 +95,61 @@ impl ReadRequest {
     /// Reads the record, unless it is no longer wanted. Blocks.
     pub fn perform(self) {
         let Some(read) = self.0.upgrade() else { return };
+        if read.record.get().is_some() || read.has_thread.swap(true, Ordering::Relaxed) {
+            return;
+        }
         let location = &read.location;
-        read.record.get_or_init(|| {
-            let counter = &location.segment.shared.counters.prefetched_bytes;
-            counter.fetch_add(location.bytes() as u64, Ordering::Relaxed);
-            let buffered = location.segment.read_buffered(location.offset);
-            buffered.unwrap_or_else(|| location.read_from_disk())
-        });
-        let waiters = std::mem::take(&mut *read.waiters.lock());
-        waiters.into_iter().for_each(Waker::wake);
+        // The record's memory counts as prefetched while the disk fills it.
+        let counter = &location.segment.shared.counters.prefetched_bytes;
+        counter.fetch_add(location.bytes() as u64, Ordering::Relaxed);
+        let buffered = location.segment.read_buffered(location.offset);
+        read.publish(buffered.unwrap_or_else(|| location.read_from_disk()));
+        counter.fetch_sub(location.bytes() as u64, Ordering::Relaxed);
+    }
+}
+
+/// The work of a [`Prefetch`], for a caller that has the kernel fill the buffer.
+pub struct AsyncRead {
+    read: Arc<Read>,
+    buffer: AlignedBuffer,
+    /// The buffer's offset in the segment.
+    start: u32,
+}
+
+impl AsyncRead {
+    /// The buffer to fill, and its position in the file.
+    pub fn target(&mut self) -> (&mut [u8], u64) {
+        (&mut self.buffer, self.read.location.segment.position + u64::from(self.start))
+    }
+
+    /// Ends the attempt. If it has failed, the device's threads try again, and judge the disk.
+    pub fn finish(self, is_filled: bool) {
+        if is_filled {
+            self.read.publish(self.read.location.open_in(&self.buffer, self.start));
+        } else {
+            self.read.submit();
+        }
     }
 }
 
 impl Location {
     /// Starts to read the record, or joins a read that has started.
     pub fn prefetch(&self) -> Prefetch {
+        self.join_or(Read::submit)
+    }
+
+    /// Like [`Location::prefetch`], but leaves a new read of the disk to `start_read`.
+    pub fn prefetch_with(&self, start_read: impl FnOnce(AsyncRead)) -> Prefetch {
+        self.join_or(|read| match self.segment.read_buffered(self.offset) {
+            Some(record) => read.publish(record),
+            None => {
+                let (buffer, start) = self.segment.begin_read(self.offset, self.bytes());
+                start_read(AsyncRead { read: read.clone(), buffer, start });
+            }
+        })
+    }
+
+    fn join_or(&self, start: impl FnOnce(&Arc<Read>)) -> Prefetch {
         let mut reads = self.segment.reads.lock();
         if let Some(read) = reads.get(&self.offset).and_then(Weak::upgrade) {
             return Prefetch(read);
@@ -92,11 +157,12 @@ impl Location {
         let read = Arc::new(Read {
             location: self.clone(),
             record: OnceLock::new(),
+            has_thread: AtomicBool::new(false),
             waiters: Mutex::default(),
         });
         reads.insert(self.offset, Arc::downgrade(&read));
         drop(reads);
-        self.segment.shared.device.submit(ReadRequest(Arc::downgrade(&read)));
+        start(&read);
         Prefetch(read)
     }
 

@@ -62,16 +62,24 @@ impl Segment {
         Some(rest[..format::declared_bytes(rest).expect("a record starts here")].to_vec())
     }
 
-    /// Reads at least `len` bytes from `offset`. Returns them with the offset at which they start.
-    pub(crate) fn read_range(&self, offset: u32, len: usize) -> (AlignedBuffer, u32) {
+    /// Counts a read of at least `len` bytes from `offset`. Returns its empty buffer, and the offset at
+    /// which that starts.
+    pub(crate) fn begin_read(&self, offset: u32, len: usize) -> (AlignedBuffer, u32) {
         let Shared { device, counters, .. } = &*self.shared;
         let alignment = device.read_alignment();
         let start = offset as usize / alignment * alignment;
         let end = (offset as usize + len).next_multiple_of(alignment);
-        let mut buffer = AlignedBuffer::zeroed(end - start);
-        let position = self.position + start as u64;
+        let buffer = AlignedBuffer::zeroed(end - start);
         counters.reads.fetch_add(1, Ordering::Relaxed);
         counters.read_bytes.fetch_add(buffer.len() as u64, Ordering::Relaxed);
+        (buffer, start as u32)
+    }
+
+    /// Reads at least `len` bytes from `offset`. Returns them with the offset at which they start.
+    pub(crate) fn read_range(&self, offset: u32, len: usize) -> (AlignedBuffer, u32) {
+        let device = &self.shared.device;
+        let (mut buffer, start) = self.begin_read(offset, len);
+        let position = self.position + u64::from(start);
         let mut attempts = 1;
         while let Err(error) = device.read_at(&mut buffer, position) {
             if attempts == READ_ATTEMPTS {
@@ -79,7 +87,7 @@ impl Segment {
             }
             attempts += 1;
         }
-        (buffer, start as u32)
+        (buffer, start)
     }
 
     /// Decrypts the record at `offset` in place.
@@ -144,6 +152,11 @@ impl Location {
 
     pub(crate) fn read_from_disk(&self) -> Vec<u8> {
         let (buffer, start) = self.segment.read_range(self.offset, self.bytes());
+        self.open_in(&buffer, start)
+    }
+
+    /// Decrypts the record from bytes that were read at the offset `start`.
+    pub(crate) fn open_in(&self, buffer: &[u8], start: u32) -> Vec<u8> {
         // The copy frees the pages around a small record.
         let mut record = buffer[(self.offset - start) as usize..][..self.bytes()].to_vec();
         self.segment.open(self.offset, &mut record);

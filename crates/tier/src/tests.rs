@@ -253,3 +253,32 @@ fn records_that_compaction_cannot_reach_are_not_read_again() {
     fixture.compact();
     assert!(fixture.store.next_victim().is_none() && fixture.store.garbage() == Garbage::None);
 }
+
+#[test]
+fn an_asynchronous_read_that_fails_or_is_overdue_goes_to_the_threads() {
+    let mut fixture = Fixture::new(8);
+    let record = fixture.append(1).expect("there is room");
+    fixture.fill(2);
+    let location = record.location();
+    for is_overdue in [false, true] {
+        let mut attempt = None;
+        let prefetch = location.prefetch_with(|read| attempt = Some(read));
+        if is_overdue {
+            prefetch.resubmit();
+        } else {
+            attempt.take().expect("the record is on disk").finish(false);
+        }
+        assert!(!prefetch.is_done());
+        let request = fixture.device.requests.lock().pop();
+        request.expect("it was submitted").perform();
+        assert!(prefetch.is_done());
+        if let Some(mut late) = attempt {
+            let (buffer, position) = late.target();
+            crate::Device::read_at(&*fixture.device, buffer, position).expect("the device works");
+            late.finish(true);
+        }
+        assert_eq!(read(&location), value_of(1));
+        drop(prefetch);
+        assert_eq!(fixture.store.prefetched_bytes(), 0);
+    }
+}

@@ -12,6 +12,7 @@ use io_uring::{IoUring, cqueue, opcode, squeue};
 
 use crate::backlog::Backlog;
 use crate::buffers::{Buffers, FilledBuffer, GROUP};
+use crate::files::{FileRead, FileReads};
 use crate::state::{BULK_BYTES, ReadState, State, WriteState};
 
 const SQ_ENTRIES: u32 = 256;
@@ -19,6 +20,9 @@ const SQ_ENTRIES: u32 = 256;
 const CQ_ENTRIES: u32 = 1024;
 /// A round's replies are submitted early once they reach this size.
 const OUTGOING_BYTES_MAX: usize = 128 << 10;
+
+/// Marks the `user_data` of a file's read. The other bits are its index.
+const FILE_TAG: u64 = 1 << 63;
 
 /// A socket's index in the table.
 pub(crate) type Index = usize;
@@ -55,6 +59,7 @@ pub(crate) struct Queues {
     backlog: Backlog,
     sockets: Vec<Option<State>>,
     vacant: Vec<Index>,
+    file_reads: FileReads,
     /// The replies of this round, concatenated.
     outgoing: Vec<u8>,
     /// The socket and range of each reply.
@@ -86,6 +91,7 @@ impl Queues {
             backlog: Backlog::default(),
             sockets: Vec::new(),
             vacant: Vec::new(),
+            file_reads: FileReads::default(),
             outgoing: Vec::new(),
             sends: Vec::new(),
             sends_in_flight: 0,
@@ -207,6 +213,16 @@ impl Queues {
         self.wake_submitter();
     }
 
+    /// Queues a read for the next submission.
+    pub(crate) fn read_file(&mut self, read: Box<dyn FileRead>) {
+        if self.file_reads.is_full() {
+            return read.finish(false);
+        }
+        let (index, request) = self.file_reads.insert(read);
+        self.enqueue(&request.user_data(FILE_TAG | index as u64));
+        self.wake_submitter();
+    }
+
     /// Whether there are requests to submit or overflowed completions to fetch.
     pub(crate) fn has_work(&mut self) -> bool {
         !self.sends.is_empty() || self.has_requests()
@@ -275,6 +291,10 @@ impl Queues {
     }
 
     fn on_completion(&mut self, completion: &cqueue::Entry) {
+        if completion.user_data() & FILE_TAG != 0 {
+            let index = (completion.user_data() & !FILE_TAG) as usize;
+            return self.file_reads.finish(index, completion.result());
+        }
         let (index, request) = Request::from_tag(completion.user_data());
         let result = completion.result();
         let is_last = !cqueue::more(completion.flags());
@@ -325,6 +345,7 @@ impl Queues {
     fn enqueue(&mut self, entry: &squeue::Entry) {
         // SAFETY: a request refers only to its socket, which stays open until its last completion,
         // and to bytes of `outgoing`, which `submit` leaves unchanged until the sends complete.
+        // `file_reads` keeps the file and the buffer of a read until its completion.
         while unsafe { self.ring.submission().push(entry) }.is_err() {
             self.enter(0);
             self.completed.extend(self.ring.completion());

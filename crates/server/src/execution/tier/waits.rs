@@ -177,7 +177,7 @@ async fn load(batch: &Batch<'_>, tier: &Tier, loads: &mut Loads) {
     if loads.needs_room && must_wait_for_room(&batch.worker.node, batch.admission.live.maxmemory) {
         room(batch).await;
     }
-    loads.held.reads = Tier::read(&locations).await;
+    loads.held.reads = tier.read(&locations).await;
     loads.has_room = loads.needs_room;
     loads.rounds += 1;
 }

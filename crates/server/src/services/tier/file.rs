@@ -1,6 +1,6 @@
 //! The tier's file, and the threads that wait for it.
 //!
-//! Reads use `pread` with `O_DIRECT`, because containers often forbid `io_uring`, and count the page
+//! They use `pread` with `O_DIRECT`, because containers often forbid `io_uring`, and count the page
 //! cache as memory.
 
 use std::collections::VecDeque;
@@ -29,7 +29,9 @@ const SECTOR_BYTES: usize = 512;
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 
 pub(super) struct TierFile {
-    file: File,
+    pub(super) file: File,
+    /// Whether workers read through their `io_uring`.
+    pub(super) uses_ring: bool,
     path: PathBuf,
     pub(super) is_direct: bool,
     read_alignment: usize,
@@ -64,6 +66,7 @@ impl TierFile {
         }
         Ok(Arc::new(TierFile {
             file,
+            uses_ring: settings.tier_io_uring,
             path,
             is_direct: direct_alignment.is_some(),
             read_alignment: direct_alignment.unwrap_or(1),

@@ -5,6 +5,7 @@
 mod file;
 mod lanes;
 mod pins;
+mod ring;
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -174,20 +175,20 @@ impl Tier {
     /// result is dropped.
     pub(crate) async fn prefetch(&self, locations: &[Location]) -> Vec<Prefetch> {
         let _permit = self.lanes.enter(Lane::of(LaneUser::Other, locations)).await;
-        Tier::read(locations).await
+        self.read(locations).await
     }
 
     /// Like [`Tier::prefetch`], for a caller that has a [`Permit`].
-    pub(crate) async fn read(locations: &[Location]) -> Vec<Prefetch> {
+    pub(crate) async fn read(&self, locations: &[Location]) -> Vec<Prefetch> {
         let mut reads = Vec::with_capacity(locations.len());
         for location in locations {
             if let Some(oldest) = reads.len().checked_sub(QUEUED_READS_MAX) {
-                (&mut reads[oldest]).await;
+                ring::wait(&self.file, &mut reads[oldest]).await;
             }
-            reads.push(location.prefetch());
+            reads.push(ring::prefetch(&self.file, location));
         }
         for read in &mut reads {
-            read.await;
+            ring::wait(&self.file, read).await;
         }
         reads
     }
