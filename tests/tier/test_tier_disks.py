@@ -195,6 +195,7 @@ def test_workers_read_through_io_uring_and_leave_failures_to_the_threads(start_f
         node.disk.break_down("hung")
     tier.check(client, numbers[:50])
     node.disk.repair()
+    eventually(lambda: node.info("memory")["mem_not_counted_for_evict"] < MIB, "the buffers to be released")
 
     (node.folder / "tier" / f"{FILE}{node.port}").write_bytes(b"")
     client.send_all([read_command(numbers[50])])

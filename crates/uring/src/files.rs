@@ -10,7 +10,8 @@ const READS_MAX: usize = 256;
 
 /// A read, which owns its buffer and keeps its file open.
 pub trait FileRead {
-    /// The file, the buffer to fill, and its position in the file.
+    /// The file, the buffer to fill, and its position in the file. The borrow lasts until
+    /// [`FileRead::finish`]: the ring neither moves nor uses the read meanwhile.
     fn target(&mut self) -> (BorrowedFd<'_>, &mut [u8], u64);
 
     /// Receives the outcome. Must not use the ring.

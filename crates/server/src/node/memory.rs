@@ -89,7 +89,7 @@ impl Node {
     pub(crate) fn memory_not_counted(&self) -> u64 {
         let live = self.live.load();
         let working = WorkingMemory::total().min(working_memory_max(&live));
-        let prefetched = self.tier().map_or(0, |tier| tier.store.prefetched_bytes());
+        let prefetched = self.tier().map_or(0, |tier| tier.prefetched_bytes());
         let buffers =
             self.replica_lag_bytes() + self.persistence.pressure.bytes() + working + prefetched;
         (buffers + self.client_bytes_not_counted(&live)).max(self.snapshot_bytes())

@@ -10,6 +10,7 @@ use std::ops::Range;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::time::{Duration, Instant};
 
 use anyhow::bail;
@@ -32,6 +33,8 @@ pub(super) struct TierFile {
     pub(super) file: File,
     /// Whether workers read through their `io_uring`.
     pub(super) uses_ring: bool,
+    /// The memory of the reads that the rings have in flight.
+    pub(super) ring_bytes: AtomicU64,
     path: PathBuf,
     pub(super) is_direct: bool,
     read_alignment: usize,
@@ -67,6 +70,7 @@ impl TierFile {
         Ok(Arc::new(TierFile {
             file,
             uses_ring: settings.tier_io_uring,
+            ring_bytes: AtomicU64::new(0),
             path,
             is_direct: direct_alignment.is_some(),
             read_alignment: direct_alignment.unwrap_or(1),

@@ -161,6 +161,11 @@ impl Tier {
         }
     }
 
+    /// The memory of the records that are being read or wait for their commands.
+    pub(crate) fn prefetched_bytes(&self) -> u64 {
+        self.store.prefetched_bytes() + self.file.ring_bytes.load(Ordering::Relaxed)
+    }
+
     /// Whether the last write has failed.
     pub(crate) fn has_write_error(&self) -> bool {
         self.file.writes.fault().is_some()
