@@ -257,9 +257,8 @@ fn records_that_compaction_cannot_reach_are_not_read_again() {
 #[test]
 fn an_asynchronous_read_that_fails_or_is_overdue_goes_to_the_threads() {
     let mut fixture = Fixture::new(8);
-    let record = fixture.append(1).expect("there is room");
-    fixture.fill(2);
-    let location = record.location();
+    fixture.fill(0);
+    let location = fixture.records[&1].location();
     for is_overdue in [false, true] {
         let mut attempt = None;
         let prefetch = location.prefetch_with(|read| attempt = Some(read));
