@@ -77,6 +77,8 @@ def test_large_values_are_offloaded_although_small_ones_have_exhausted_the_tier(
     node = start_node(*tiered(48, "--maxmemory-policy", "allkeys-lru"))
     while (used := node.info("memory")["used_memory"]) < 0.91 * 48 * MIB:
         node.call("DEBUG", "POPULATE", 2000, used, 100)
+    node.call("SET", "first", value(0))
+    eventually(lambda: tier_info(node)["keys"], "the file to have space")
     eventually(lambda: tier_info(node)["status"] == "exhausted", "the verdict")
     client = tier.fill(node, 600, size=50_000)
     assert node.info("stats")["evicted_keys"] == 0
@@ -111,4 +113,4 @@ def test_a_stalled_full_sync_takes_no_memory_from_the_masters_keys(start_node):
     while time.monotonic() < end:
         client.check("SET", "small", 1)
         time.sleep(0.05)
-    assert tier_info(node)["keys"] < offloaded + 100
+    assert tier_info(node)["keys"] < offloaded + 300

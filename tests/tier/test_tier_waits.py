@@ -174,7 +174,7 @@ def test_a_replica_with_a_hung_tier_takes_orders_and_resumes(start_node, start_f
     numbers = [n for n in tier.offloaded(replica, range(500)) if n % 10]
     reads = tier_info(replica)["reads"]
     # The disk hangs after the first values, so a part of the batch has been applied.
-    replica.disk.delay_transfers(50)
+    replica.disk.delay_transfers(120)
     client.send_all([["APPEND", f"key:{n}", "!" * suffix_bytes] for n in numbers])
     eventually(lambda: tier_info(replica)["reads"] > reads + (50 if suffix_bytes == 1 else 2), "the first reads")
     replica.disk.break_down("hung")
