@@ -6,7 +6,7 @@ import tempfile
 
 import pytest
 
-from support import harness
+from support import harness, small
 
 
 @pytest.fixture(scope="session", autouse=True)
@@ -130,3 +130,18 @@ def cluster(folder):
     finally:
         cluster.kill()
         harness.assert_no_panic(cluster.sentinels + cluster.nodes)
+
+
+@pytest.fixture
+def small_cluster(folder):
+    """Three masters and one sentinel, for one test."""
+    with small.running(small.cluster(folder)) as cluster:
+        yield cluster
+
+
+@pytest.fixture(scope="module")
+def shared_small_cluster(tmp_path_factory):
+    """Three masters and one sentinel, for tests that leave them healthy."""
+    folder = tmp_path_factory.mktemp("cluster")
+    with small.running(small.cluster(folder, "--enable-debug-command", "yes")) as cluster:
+        yield cluster

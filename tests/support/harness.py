@@ -397,8 +397,8 @@ class Group:
 class PlainGroup(Group):
     """Nodes without slots: a master and its replicas, `mymaster`."""
 
-    def __init__(self, folder, nodes=3, options=(), sentinel_options=()):
-        super().__init__(folder, sentinel_options=sentinel_options)
+    def __init__(self, folder, nodes=3, options=(), sentinel_options=(), sentinel_count=3):
+        super().__init__(folder, sentinel_count, sentinel_options)
         for _ in range(nodes):
             self.add_node(*options)
 
@@ -433,8 +433,8 @@ class PlainGroup(Group):
 class Cluster(Group):
     """Three shards of two nodes, formed by redis-cli."""
 
-    def __init__(self, folder, masters=3, replicas=1, options=(), sentinel_options=()):
-        super().__init__(folder, sentinel_options=sentinel_options)
+    def __init__(self, folder, masters=3, replicas=1, options=(), sentinel_options=(), sentinel_count=3):
+        super().__init__(folder, sentinel_count, sentinel_options)
         self.masters = masters
         self.replicas = replicas
         for _ in range(masters * (1 + replicas)):
