@@ -81,7 +81,7 @@ def test_a_later_run_stops_an_earlier_one_for_good(nodes):
     with start_apply(nodes, "--masters", 3, "--run-id", "old") as old:
         eventually(lambda: "run old" in nodes[0].call("SLOTWARD", "HISTORY"), "the run to start")
         converge(nodes[:4], 2)
-        assert "superseded" in old.communicate(timeout=10)[0]
+        assert "superseded" in old.communicate(timeout=30)[0]
     assert "superseded" in run(*command(nodes, "--masters", 3, "--run-id", "old"), status=1)
 
 

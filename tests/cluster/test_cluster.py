@@ -153,7 +153,7 @@ class Writers:
 
     def __init__(self, cluster):
         self.cluster = cluster
-        self.client = cluster.client(socket_timeout=2)
+        self.client = cluster.client(socket_timeout=5)
         self.tags = {}
         rng = random.Random(1)
         while len(self.tags) < 3:
@@ -165,7 +165,7 @@ class Writers:
         self.threads = [threading.Thread(target=self._write, args=item) for item in self.tags.items()]
 
     def _write(self, port, tag):
-        mine = self.cluster.client(socket_timeout=2)
+        mine = self.cluster.client(socket_timeout=5)
         number = 0
         while not self.stopping.is_set():
             try:

@@ -62,7 +62,7 @@ def test_a_master_with_a_broken_disk_hands_over_and_recovers(start_group, status
     master.call("SET", "kept", 1)
     group.disks[master].break_down(status)
     with send_write(master):
-        assert master.call("PING", socket_timeout=1)
+        assert master.call("PING")
         eventually(lambda: replica.call("SET", "later", 1), "the replica to take over")
     assert replica.call("GET", "kept") == "1"
     eventually(lambda: master.call("GET", "later") == "1", "the old master to follow without its disk")
@@ -86,6 +86,8 @@ def test_a_handover_on_request_needs_no_disk(start_group):
     master, replica = pair(group)
     group.disks[master].break_down("hung")
     with send_write(master):
+        # Without a disk timeout, a worker that waited for the disk would never answer.
+        assert master.call("PING")
         run("cluster", "failover", master.address, "--cluster", replica.address)
     assert replica.call("SET", "k", 1)
     assert master.info("replication")["master_port"] == replica.port
@@ -179,14 +181,15 @@ def test_a_leader_with_a_hung_disk_is_replaced(start_group):
 
 
 def test_a_suspended_process_does_not_blame_its_disk(folder):
-    node = harness.node(folder, *ALWAYS, "--disk-timeout-ms", 1000)
+    node = harness.node(folder, *ALWAYS, "--disk-timeout-ms", 4000)
     disk = Disk(node)
     node.start()
-    disk.slow_down(500)
+    # The fsync is far shorter than the timeout, and the suspension is longer.
+    disk.slow_down(1500)
     with send_write(node) as writer:
         eventually(lambda: node.info("persistence")["aof_pending_bio_fsync"], "the fsync to start")
         node.signal(signal.SIGSTOP)
-        time.sleep(1.5)
+        time.sleep(5)
         node.signal(signal.SIGCONT)
         assert bytes(writer.read()) == b"OK"
     node.kill()

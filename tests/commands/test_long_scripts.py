@@ -34,7 +34,7 @@ def running(client):
 
 
 def test_only_those_are_busy_whom_a_script_holds_up(node):
-    client = node.client(socket_timeout=10)
+    client = node.client()
     script = begin(node, "EVAL", ENDLESS_IN_KEY, 1, "held")
     eventually(lambda: running(client), "the script holds its key")
     assert client.set("other", 1) and client.get("other") == "1"
@@ -66,7 +66,7 @@ def test_all_are_refused_as_in_redis_where_the_time_was_set(start_node, start_re
 
 
 def test_a_script_that_has_written_goes_on(node):
-    client = node.client(socket_timeout=10)
+    client = node.client()
     # It runs until somebody subscribes.
     code = """redis.call('SET', KEYS[1], 1)
         repeat for i = 1, 1e5 do end until redis.call('PUBSUB', 'NUMSUB', 'end')[2] > 0
@@ -82,7 +82,7 @@ def test_a_script_that_has_written_goes_on(node):
 
 
 def test_functions_are_killed_as_functions(node):
-    client = node.client(socket_timeout=10)
+    client = node.client()
     code = "#!lua name=lib\nredis.register_function('f', function(keys) redis.call('GET', keys[1]) while true do end end)"
     client.execute_command("FUNCTION", "LOAD", code)
     function = begin(node, "FCALL", "f", 1, "held")

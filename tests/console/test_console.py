@@ -181,7 +181,7 @@ def test_the_nodes_stay_on_their_card_at_every_width(console, chromium):
 
 
 def test_charts_start_with_the_nodes_history(console, chromium):
-    eventually(lambda: len(console.ask("metrics-history")["samples"]) > 1, "two samples", 40)
+    eventually(lambda: len(console.ask("metrics-history")["samples"]) > 1, "two samples")
     with chromium.page() as page:
         page.route("**/api/live", lambda route: route.abort())
         show(page, console, "live")

@@ -62,12 +62,14 @@ def test_a_pass_releases_cached_blocks_and_empty_pages(start_node, deletion):
 
 def test_maxmemory_bounds_resident_memory_without_activedefrag(start_node):
     node = start_node("--save", "", "--maxmemory-defrag", "no")
+    empty = status_bytes(node)
     fragment(node, "strings", 40_000)
     limit = used(node) + MIB
     node.call("CONFIG", "SET", "maxmemory", limit)
     assert status_bytes(node) > 55 * MIB
     node.call("CONFIG", "SET", "maxmemory-defrag", "yes")
-    eventually(lambda: status_bytes(node) < limit + 12 * MIB, "resident memory to follow the limit")
+    # The limit is about 10 MiB. Without defragmentation, the pages of all 40,000 values stay resident.
+    eventually(lambda: status_bytes(node) - empty < limit + 12 * MIB, "resident memory to follow the limit")
     assert node.call("DBSIZE") == 5000
 
 

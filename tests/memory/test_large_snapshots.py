@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from memory.usage import MIB, run_all, status_bytes
+from memory.usage import MIB, peak_bytes, run_all
 from support.command_table import DEBUG
 from support.harness import eventually
 from support.resp import Connection, Error
@@ -46,7 +46,7 @@ def wait_saved(node):
 
 def reset_peak(node):
     Path(f"/proc/{node.pid}/clear_refs").write_text("5")
-    return status_bytes(node, "VmHWM")
+    return peak_bytes(node)
 
 
 @pytest.mark.parametrize("kind", VALUES)
@@ -58,7 +58,7 @@ def test_a_large_value_is_saved_without_a_copy_and_as_of_the_start(start_node, k
     client.send_all([("BGSAVE",), ("PEXPIREAT", "k", LATER)])
     assert not isinstance(client.read(), Error) and client.read() == 1
     wait_saved(node)
-    assert status_bytes(node, "VmHWM") < peak + 18 * MIB
+    assert peak_bytes(node) < peak + 18 * MIB
 
     digest = client.call("DEBUG", "DIGEST")
     run_all(node, [("BGSAVE",), *map(change, range(0, COUNT, 20)), ("RENAME", "k", "other")])
@@ -80,7 +80,7 @@ def test_a_writer_waits_for_a_snapshot_instead_of_copying(start_node, write):
     peak = reset_peak(node)
     run_all(node, [("BGSAVE",), *write])
     wait_saved(node)
-    assert status_bytes(node, "VmHWM") < peak + 30 * MIB
+    assert peak_bytes(node) < peak + 30 * MIB
 
 
 def test_scripts_with_undeclared_keys_are_slowed_before_they_copy_everything(start_node):
@@ -89,7 +89,7 @@ def test_scripts_with_undeclared_keys_are_slowed_before_they_copy_everything(sta
     peak = reset_peak(node)
     run_all(node, [("BGSAVE",), *(("EVAL", "redis.call('SETRANGE', ARGV[1], 0, 'x')", 0, key) for key in keys)])
     wait_saved(node)
-    assert status_bytes(node, "VmHWM") < peak + 120 * MIB
+    assert peak_bytes(node) < peak + 120 * MIB
 
 
 def test_a_stuck_snapshot_does_not_block_the_writer_of_a_large_value(start_node):

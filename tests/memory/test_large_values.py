@@ -4,7 +4,7 @@ import threading
 
 import pytest
 
-from memory.usage import MIB, status_bytes, used
+from memory.usage import MIB, peak_bytes, used
 from support import seeds
 from support.harness import eventually
 from support.resp import Connection, encode
@@ -41,9 +41,9 @@ def test_a_snapshot_copies_few_large_values_at_a_time(start_node, command):
     node = start_node("--rdbcompression", "no")
     for key in range(60):
         node.call(command, key, bytes(MIB))
-    peak = status_bytes(node, "VmHWM")
+    peak = peak_bytes(node)
     node.call("SAVE")
-    assert status_bytes(node, "VmHWM") < peak + 40 * MIB
+    assert peak_bytes(node) < peak + 40 * MIB
 
 
 def test_unread_replies_are_not_copies(start_node):

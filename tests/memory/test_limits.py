@@ -6,7 +6,7 @@ import struct
 
 import pytest
 
-from memory.usage import CACHE, MIB, run_all, status_bytes
+from memory.usage import CACHE, MIB, peak_bytes, run_all
 from support import harness
 from support.resp import Connection, Error
 
@@ -59,11 +59,11 @@ SCRIPTS = ["return #string.rep(ARGV[1], 2000)", "local t = {ARGV[1]} for i = 1, 
 def test_huge_values_and_replies_are_refused(start_node):
     node = start_node(*CACHE, "--maxmemory", "12mb", "--io-threads", 1, "--enable-debug-command", "yes")
     run_all(node, DATA)
-    client, digest, peak = Connection(node.port), node.call("DEBUG", "DIGEST"), status_bytes(node, "VmHWM")
+    client, digest, peak = Connection(node.port), node.call("DEBUG", "DIGEST"), peak_bytes(node)
     for command in REFUSED:
         reply = client.call(*command)
         assert isinstance(reply, Error) and b"'maxmemory'" in reply, (command[:2], str(reply)[:100])
-        assert status_bytes(node, "VmHWM") < peak + 64 * MIB, command[:2]
+        assert peak_bytes(node) < peak + 64 * MIB, command[:2]
         node.call("MEMORY", "PURGE")
         assert node.call("DEBUG", "DIGEST") == digest, command[:2]
     assert b"of parameters" in client.call("FT.SEARCH", "i", "@f:{$a} " * 900, "PARAMS", 2, "a", BIG, "DIALECT", 2)
@@ -83,18 +83,18 @@ def test_commands_that_expand_compact_collections_are_refused(start_node):
 @pytest.mark.parametrize("script", SCRIPTS)
 def test_scripts_are_limited(start_node, script):
     node = start_node("--maxmemory", "12mb")
-    peak = status_bytes(node, "VmHWM")
+    peak = peak_bytes(node)
     assert b"'maxmemory'" in Connection(node.port).call("EVAL", script, 0, BIG)
-    assert status_bytes(node, "VmHWM") < peak + 200 * MIB
+    assert peak_bytes(node) < peak + 200 * MIB
 
 
 @pytest.mark.parametrize("command", ["SET", "PUBLISH"])
 def test_the_buffered_effects_of_a_script_are_limited(start_node, command):
     node = start_node("--maxmemory", "12mb", "--appendonly", "yes")
-    peak, client = status_bytes(node, "VmHWM"), Connection(node.port)
+    peak, client = peak_bytes(node), Connection(node.port)
     script = "for i = 1, 400 do redis.call('INCR', 'n') redis.call(ARGV[1], 'k', ARGV[2]) end"
     assert b"'maxmemory'" in client.call("EVAL", script, 0, command, bytes(MIB))
-    assert status_bytes(node, "VmHWM") < peak + 300 * MIB
+    assert peak_bytes(node) < peak + 300 * MIB
     count = client.call("GET", "n")
     node.stop()
     assert Connection(node.start().port).call("GET", "n") == count == b"64"
@@ -164,4 +164,4 @@ def test_a_client_that_never_reads_is_disconnected(start_node):
     with socket.create_connection((harness.HOST, node.port)) as client:
         client.sendall(b"HGET h f\r\n" * 3000)
         harness.eventually(lambda: node.info("stats")["client_output_buffer_limit_disconnections"], "a disconnect")
-    assert status_bytes(node, "VmHWM") < 250 * MIB
+    assert peak_bytes(node) < 250 * MIB

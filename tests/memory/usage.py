@@ -28,3 +28,8 @@ def used(node):
 def status_bytes(node, name="RssAnon"):
     lines = Path(f"/proc/{node.pid}/status").read_text().splitlines()
     return next(int(line.split()[1]) for line in lines if line.startswith(name)) << 10
+
+
+def peak_bytes(node):
+    """The peak of resident memory without the program's code, whose size depends on the build."""
+    return status_bytes(node, "VmHWM") - status_bytes(node, "RssFile")

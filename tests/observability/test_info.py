@@ -63,7 +63,7 @@ def use(node):
     """Something of every kind, so that sections have their lines."""
     client = node.client()
     client.response_callbacks.clear()
-    for line in ["SET string 1", "SET ends 1 EX 100", "HSET hash f 1 g 1", "HPEXPIRE hash 100000 FIELDS 1 f", "GET no",
+    for line in ["SET string 1", "SET ends 1 EX 9000", "HSET hash f 1 g 1", "HEXPIRE hash 9000 FIELDS 1 f", "GET no",
                  "RPUSH list 1", "SADD set a", "ZADD zset 1 a", "XADD stream * f v", "EVAL return(1) 0", "SET last 1"]:
         client.execute_command(*line.split(" "))
     with pytest.raises(redis.ResponseError):
@@ -125,7 +125,7 @@ def test_values_of_keyspace_have_the_parts_of_redis(oracle, pair):
     assert names[0] == [*names[1], "keys_with_volatile_items"]
     parts = dict(part.split("=") for part in ours.split(","))
     assert parts["expires"] == "1" and parts["subexpiry"] == "1"
-    assert 50_000 < int(parts["avg_ttl"]) <= 100_000, ours
+    assert 4_500_000 < int(parts["avg_ttl"]) <= 9_000_000, ours
 
 
 def test_memory_and_clients_have_the_fields_of_redis(oracle, pair):

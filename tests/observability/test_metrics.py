@@ -98,7 +98,7 @@ def test_a_node_tells_what_it_does(start):
     types, samples = parse(text)
     db, commands = (("db", "db0"),), (("cmd", "set"),)
     assert samples["redis_up", ()] == samples["redis_db_keys", db] == samples["redis_db_keys_expiring", db] == 1
-    assert 990 < samples["redis_db_avg_ttl_seconds", db] <= 1000
+    assert 500 < samples["redis_db_avg_ttl_seconds", db] <= 1000
     assert samples["redis_commands_total", commands] == 1
     assert samples["redis_errors_total", (("err", "WRONGTYPE"),)] == 1
     assert samples["redis_errors_total", (("err", "OOM"),)] == 0

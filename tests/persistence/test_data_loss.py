@@ -206,7 +206,8 @@ def test_a_replica_deletes_a_slot_that_its_clients_contend_for(start_node, delet
     master = Master(["SETRANGE a 1000000 x", "SET b 1", deletion] * 100 + ["SET end 1"])
 
     def read():
-        reader, deadline = Connection(replica.port, timeout=20), time.monotonic() + 120
+        # A deadlocked or starved deletion never ends, so both limits only precede the test's own timeout.
+        reader, deadline = Connection(replica.port, timeout=60), time.monotonic() + 300
         while reader.call("EXISTS", "end") != 1:
             assert time.monotonic() < deadline, "the readers starve the replication stream"
             reader.send(encode(["BITCOUNT", "a"]) * 16)

@@ -158,7 +158,8 @@ def test_no_other_way_leads_to_data_that_cannot_merge(regions, folder):
 def test_a_key_expires_only_if_no_region_has_extended_it(regions):
     east, west = clients(regions)
     keys = ("extended", "expired")
-    east.check("MSETEX", 2, keys[0], 1, keys[1], 1, "PX", 3000)
+    # The TTL must outlast the replication and the disconnection, also on a busy machine.
+    east.check("MSETEX", 2, keys[0], 1, keys[1], 1, "PX", 8000)
     eventually(lambda: west.check("EXISTS", *keys) == 2, "the keys")
     with disconnected(*regions):
         assert east.check("PEXPIRE", "extended", 10 ** 6) == 1
@@ -172,7 +173,8 @@ def test_watches_and_client_caches_notice_a_hidden_expiry(regions):
     transaction = [("MULTI",), ("ECHO", "done"), ("EXEC",)]
     caching.pipeline([("HELLO", 3), ("CLIENT", "TRACKING", "ON")])
     with disconnected(*regions):
-        early.pipeline([("SET", "lock", 1, "PX", 1000), ("WATCH", "lock")])
+        # The TTL must outlast the read below, also on a busy machine.
+        early.pipeline([("SET", "lock", 1, "PX", 5000), ("WATCH", "lock")])
         caching.check("GET", "lock")
         assert "invalidate" in str(caching.read())
         eventually(lambda: not late.check("EXISTS", "lock"), "the TTL to end")

@@ -36,6 +36,8 @@ def query_threads(node: Process) -> int:
 
 @pytest.mark.skipif(len(os.sched_getaffinity(0)) == 1, reason="one processor has no query threads")
 def test_only_long_queries_outside_transactions_leave_their_worker(node: Process) -> None:
+    # On a slow machine the fixture's query counts as long. Its thread exits after a minute without work.
+    eventually(lambda: query_threads(node) == 0, "no query thread", 120)
     transaction = node.client().pipeline()
     assert transaction.execute_command(*SUMS, "TIMEOUT", "0").execute() == [WHOLE]
     assert query_threads(node) == 0
@@ -59,7 +61,13 @@ def test_long_queries_see_each_document_once_while_it_changes(node: Process) -> 
 
 
 def test_a_query_ends_at_its_time(node: Process) -> None:
-    assert 0 < int(node.call(*SUMS, "TIMEOUT", "1")[1][1]) < DOCUMENTS
+    def counted(timeout_ms: int) -> int:
+        rows = node.call(*SUMS, "TIMEOUT", str(timeout_ms))[1:]
+        return int(rows[0][1]) if rows else 0
+
+    # On a slow machine the shortest timeouts can end before the first document.
+    counts = (counted(2**power) for power in range(12))
+    assert 0 < next(filter(None, counts), 0) < DOCUMENTS
     node.call("CONFIG", "SET", "search-on-timeout", "fail")
     with pytest.raises(redis.ResponseError, match="Timeout limit was reached"):
         node.call(*SUMS, "TIMEOUT", "1")

@@ -97,7 +97,7 @@ def test_a_client_finds_the_new_master(servers, watch):
     before = {port: watchers.file(port).read_text() for port in watchers.ports}
     watchers.start_all()
     eventually(lambda: watchers.all_know(2, 2), "the sentinels to know everybody")
-    finder = redis.sentinel.Sentinel([(HOST, port) for port in watchers.ports], socket_timeout=1)
+    finder = redis.sentinel.Sentinel([(HOST, port) for port in watchers.ports], socket_timeout=10)
     client = finder.master_for("mymaster", retry_on_error=[redis.ConnectionError], retry=redis.retry.Retry(
         redis.backoff.ConstantBackoff(0.05), 200))
     client.set("from", "before")

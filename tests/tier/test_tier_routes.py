@@ -5,6 +5,7 @@ import os
 
 import pytest
 
+from memory.usage import peak_bytes
 from support import harness, tier
 from support.command_table import Client
 from support.harness import HOST, eventually, run_binary
@@ -23,8 +24,11 @@ def check_memory(*nodes):
         peak, info = tier.peak_resident_bytes(node), tier_info(node)
         print(f"{node.port}: peak of {peak // MIB} MiB resident, {info['data_bytes'] // MIB} MiB offloaded")
         assert info["data_bytes"] > KEYS * 4000 - MEMORY_MIB * MIB and node.info("stats")["evicted_keys"] == 0
-        # The code of a debug build is several times as large.
-        assert peak < (1.2 * MEMORY_MIB + (64 if "release" in str(harness.BINARY) else 128)) * MIB
+        if "release" in str(harness.BINARY):
+            assert peak < (1.2 * MEMORY_MIB + 64) * MIB
+        else:
+            # The code of an unoptimized or instrumented build is many times as large.
+            assert peak_bytes(node) < (1.2 * MEMORY_MIB + 128) * MIB
 
 
 def tool(*words):

@@ -17,6 +17,9 @@ from support import history
 from support.harness import HOST, Cluster, eventually, free_ports, redis_cli, run_binary
 from support.resp import Connection, encode
 
+# The `stop_grace_period` of docs/deploy/docker.md: a process that takes longer to stop is killed.
+STOP_GRACE_S = 20
+
 
 @pytest.fixture(scope="module")
 def running():
@@ -230,6 +233,8 @@ def test_a_plain_group_is_drilled_too(plain_group):
 
 def test_a_plain_master_stops_without_losing_what_it_acknowledged(plain_group):
     old = plain_group.settled()
+    # Far beyond the grace period, so that a master that waits it out fails the test.
+    old.call("CONFIG", "SET", "shutdown-timeout", 600)
     client, acknowledged, last = old.client(), [], []
 
     def write():
@@ -244,7 +249,7 @@ def test_a_plain_master_stops_without_losing_what_it_acknowledged(plain_group):
     eventually(lambda: len(acknowledged) > 100, "writes")
     begun = time.monotonic()
     assert old.stop() == 0
-    assert time.monotonic() - begun < 10
+    assert time.monotonic() - begun < STOP_GRACE_S
     thread.join()
     # Held until it was clear who is master, then told so; or it came after the end.
     assert isinstance(last[0], (redis.exceptions.ReadOnlyError, redis.ConnectionError)), last
@@ -310,7 +315,7 @@ def test_a_master_that_finds_no_successor_does_not_wait_for_ever(plain_group):
         replica.signal(signal.SIGSTOP)
     begun = time.monotonic()
     assert old.stop() == 0
-    assert time.monotonic() - begun < 10
+    assert time.monotonic() - begun < STOP_GRACE_S
     assert "no replica took over from this master" in old.log
     for replica in replicas:
         replica.signal(signal.SIGCONT)
@@ -419,7 +424,7 @@ def test_all_stop_at_once(folder):
             process.signal(signal.SIGTERM)
         for process in everybody:
             assert process.process.wait(harness.DEADLINE_S) == 0, process.log[-2000:]
-        assert time.monotonic() - begun < 10
+        assert time.monotonic() - begun < STOP_GRACE_S
     finally:
         cluster.kill()
         harness.assert_no_panic(cluster.sentinels + cluster.nodes)

@@ -101,9 +101,11 @@ def test_every_second_of_a_reshard_under_writes(start_node, tmp_path, way):
     source, target = Masters(start_node, 2), start_node()
     ids = [node.call("CLUSTER", "MYID") for node in source]
     with Journal(source, writers=1) as journal, Following(tmp_path, source[0]) as following:
-        first, turn = following.catch_up(), 0
-        while time.time() < first + 5:
-            turn = 1 - turn
+        first, moves = following.catch_up(), 0
+        # At least there and back, however long a move takes.
+        while moves < 2 or time.time() < first + 5:
+            moves += 1
+            turn = moves % 2
             if way == "whole":
                 slotward("cluster", "reshard", *source.where, "--to", ids[turn], "--slots", 3000)
             else:

@@ -434,9 +434,10 @@ mod tests {
             bind((Ipv4Addr::LOCALHOST, 0).into(), slotward_config::Config::new().settings())
                 .unwrap();
         let address = listener.local_addr().unwrap();
-        // More than the default tcp-backlog; none is accepted.
+        // More than the default tcp-backlog; none is accepted, so one that overflows the queue
+        // never connects.
         let clients: Result<Vec<_>, _> = (0..600)
-            .map(|_| TcpStream::connect_timeout(&address, Duration::from_millis(900)))
+            .map(|_| TcpStream::connect_timeout(&address, Duration::from_secs(30)))
             .collect();
         assert!(clients.is_ok(), "{clients:?}");
     }

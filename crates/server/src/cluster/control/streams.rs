@@ -403,13 +403,14 @@ mod tests {
     fn round_trip_is_the_fastest_sample() {
         let (outbox, _inbox) = mpsc::channel(1);
         let mut stream = Stream::new("s:1".into(), outbox);
-        let ago = |ms| Instant::now() - Duration::from_millis(ms);
+        let began = Instant::now();
+        let ago = |ms| began - Duration::from_millis(ms);
         stream.unacked = [(1, ago(900)), (2, ago(400)), (3, ago(300)), (4, ago(100))].into();
         stream.on_ack(1);
         stream.on_ack(3);
         stream.on_ack(2);
-        let round_trips = stream.round_trips.iter().min().unwrap().as_millis();
-        assert!((300..400).contains(&round_trips), "{round_trips}");
+        let fastest = *stream.round_trips.iter().min().unwrap();
+        assert!((began - ago(300)..=ago(300).elapsed()).contains(&fastest), "{fastest:?}");
         assert_eq!(stream.round_trips.len(), 2, "an out-of-order reply is ignored");
         assert_eq!(stream.unacked.len(), 1, "the last is still in flight");
     }
