@@ -53,6 +53,17 @@ def cut_power(group: harness.Group) -> None:
         process.kill()
 
 
+def rewrite_aof(node: Process) -> None:
+    def is_done() -> bool:
+        state = node.info("persistence")
+        return not state["aof_rewrite_in_progress"] and not state["aof_rewrite_scheduled"]
+
+    eventually(is_done, "earlier rewrites")
+    node.call("BGREWRITEAOF")
+    eventually(is_done, "the rewrite")
+    assert node.info("persistence")["aof_last_bgrewrite_status"] == "ok"
+
+
 def write_user_and_setting(first: Process) -> list[Command]:
     """Returns the commands that read them."""
     # The sentinels log the second change as a delta, because more than 1 KiB stays the same.

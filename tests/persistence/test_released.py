@@ -10,22 +10,29 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from persistence import released_regions
+from persistence import released_active, released_encrypted, released_modules, released_regions
 from persistence.released import FOLDER
 from persistence.released_cluster import NODE_PORTS, processes
 from persistence.released_regions import JOURNALS, append, start, status, tool, wait_following, wait_journals
-from persistence.released_values import ask, recorded_replies, slotward
+from persistence.released_values import TAGS, ask, recorded_replies, slotward
+from persistence.test_encryption import refusal
 from support import harness
 from support.certificates import Authority
 from support.encryption import PLAINTEXT, KeyFile, assert_encrypted
 from support.harness import ROOT, eventually
 
 VERSIONS = re.findall(r"^## (\d+\.\d+\.\d+)$", (ROOT / "CHANGELOG.md").read_text(), re.MULTILINE)
-# Chosen by version and not by content, so that an archive which lacks a part fails.
-since_0_3 = pytest.mark.parametrize("version", [version for version in VERSIONS if version not in ("0.1.0", "0.2.0")])
-every_release = pytest.mark.parametrize("version", VERSIONS)
 
 Regions = tuple[harness.Group, harness.Group]
+
+
+def since(*first: int) -> pytest.MarkDecorator:
+    """Chooses by version and not by content, so that an archive which lacks a part fails."""
+    chosen = [version for version in VERSIONS if tuple(map(int, version.split("."))) >= first]
+    return pytest.mark.parametrize("version", chosen)
+
+
+every_release, since_0_3, since_0_4 = since(0, 1), since(0, 3), since(0, 4)
 
 
 @pytest.fixture
@@ -132,8 +139,8 @@ def test_a_follower_keeps_its_role_and_files_without_its_primary(stored: pathlib
     assert_same(port, stored / "regions", "shared")
     wait_journals(west, "first", "crossed")
     for key in JOURNALS:
-        refusal = ask(port, ["RPUSH", key, "refused"])
-        assert refusal.startswith("READONLY") and "east" in refusal, refusal
+        reply = ask(port, ["RPUSH", key, "refused"])
+        assert reply.startswith("READONLY") and "east" in reply, reply
     for node in west.nodes:
         eventually(lambda: node.info("regions")["region_log_bytes"], f"the region log of {node.address}")
     listing = tool(west, "rollback")
@@ -175,6 +182,74 @@ def test_rollback_files_are_replayed(stored: pathlib.Path, start_node: Callable,
     slotward("cluster", "rollback", "--cluster", node.address, "--replay", *files, *copies)
     for key in JOURNALS:
         assert node.call("LRANGE", key, 0, -1) == ["lost"]
+
+
+@since_0_4
+def test_active_regions_merge_their_unsent_changes_without_a_copy(stored: pathlib.Path) -> None:
+    east, west = released_active.processes(stored / "active", Authority(stored / "authority"))
+    try:
+        start(east, west)
+        released_active.wait_settled(east, west)
+        for region in (east, west):
+            assert_same(region.nodes[0].port, stored / "active", "merged")
+        for region in (east, west):
+            released_active.wait_writable(region)
+            region.nodes[0].call("INCRBY", "counter-base", 1000)
+        for region in (east, west):
+            eventually(lambda: region.nodes[0].call("GET", "counter-base") == "2111", "the new increments to cross")
+        released_active.wait_settled(east, west)
+        tool(east, "verify")
+        for region in (east, west):
+            assert region.nodes[0].info("regions")["region_slots_copied"] == 0, f"{region.folder.name} needed a copy"
+    finally:
+        east.kill()
+        west.kill()
+    harness.assert_no_panic(east.nodes + east.sentinels + west.nodes + west.sentinels)
+
+
+@since_0_4
+def test_an_encrypted_cluster_opens_only_with_its_key(stored: pathlib.Path) -> None:
+    keys = KeyFile(stored)
+    group = released_encrypted.processes(stored / "encrypted", keys)
+    port = group.nodes[0].port
+    try:
+        for process in group.nodes + group.sentinels:
+            assert "is encrypted with key" in refusal(process)
+        keys.write(released_encrypted.KEY)
+        eventually(group.start().promotable, "the cluster")
+        assert_same(port, stored / "encrypted", "keys")
+        assert_same(port, stored / "encrypted", "shared")
+        for tag in TAGS:
+            assert ask(port, ["INCR", "number" + tag]) == "8\n"
+    finally:
+        group.kill()
+    assert_encrypted(group.nodes + group.sentinels)
+    harness.assert_no_panic(group.nodes + group.sentinels)
+
+
+@since_0_4
+def test_an_encrypted_backup_is_restored_only_with_its_key(stored: pathlib.Path, start_node: Callable) -> None:
+    node, identity = start_node(), stored / "identity"
+    restore = ("restore", stored / "encrypted/backup", "--cluster", node.address, "--users", "--settings")
+    exit_status, _, error = harness.run_binary(*restore)
+    assert exit_status != 0 and "--identity" in error, error
+    identity.write_text(released_encrypted.AGE_IDENTITY + "\n")
+    slotward(*restore, "--identity", identity)
+    assert_same(node.port, stored / "encrypted", "keys")
+    assert_same(node.port, stored / "encrypted", "shared")
+
+
+@since_0_4
+@pytest.mark.parametrize("storage", released_modules.PORTS)
+def test_values_of_a_module_load_only_with_the_module(stored: pathlib.Path, storage: str) -> None:
+    node = released_modules.bare_node(stored / "modules", storage)
+    try:
+        assert "probeblob" in refusal(node)
+        released_modules.with_module(node).start()
+        assert_same(node.port, node.folder, "keys")
+    finally:
+        node.kill()
+    harness.assert_no_panic([node])
 
 
 def test_a_release_needs_a_tag_that_says_its_version_everywhere(tmp_path: pathlib.Path) -> None:
