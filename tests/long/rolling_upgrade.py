@@ -14,8 +14,9 @@ import redis
 from support import certificates, harness, shards
 from support.active import drive, settle
 from support.command_table import Client
+from support.encryption import KeyFile, assert_encrypted
 from support.harness import eventually, run_binary
-from support.regions import Region, wait_equal
+from support.regions import Region, disconnected, wait_equal
 from support.secured import Secured, grpc_answers, passwords
 
 
@@ -38,10 +39,14 @@ class Writer(threading.Thread):
                 self.failures.append(error)
 
 
+def old_has(*subcommand):
+    return subprocess.run([os.environ["OLD"], *subcommand, "--help"], capture_output=True).returncode == 0
+
+
 @pytest.fixture(scope="module")
 def is_before_0_3():
     """Whether the old binary lacks regions, and with them member authentication and version negotiation."""
-    return subprocess.run([os.environ["OLD"], "cluster", "follow", "--help"], capture_output=True).returncode != 0
+    return not old_has("cluster", "follow")
 
 
 def upgrade(process):
@@ -54,10 +59,13 @@ def features(cluster):
     return [json.loads(sentinel.call("SENTINEL", "SLOTWARD-STATUS")).get("features") for sentinel in cluster.sentinels]
 
 
-@pytest.mark.parametrize("sentinels_first", [True, False])
-def test_no_acknowledged_write_is_lost_while_versions_mix(folder, is_before_0_3, sentinels_first):
-    options = ["--appendonly", "yes", "--write-acks", "insync"]
-    cluster = harness.Cluster(folder, options=options)
+@pytest.mark.parametrize(("sentinels_first", "is_encrypted"), [(True, False), (False, False), (True, True)])
+def test_no_acknowledged_write_is_lost_while_versions_mix(folder, is_before_0_3, sentinels_first, is_encrypted):
+    if is_encrypted and not old_has("cluster", "rekey"):
+        pytest.skip("the old version has no encryption at rest")
+    encryption = KeyFile(folder).options if is_encrypted else ()
+    options = ["--appendonly", "yes", "--write-acks", "insync", *encryption]
+    cluster = harness.Cluster(folder, options=options, sentinel_options=encryption)
     order = cluster.sentinels + cluster.nodes if sentinels_first else cluster.nodes + cluster.sentinels
     for process in order:
         process.command[0] = os.environ["OLD"]
@@ -89,6 +97,8 @@ def test_no_acknowledged_write_is_lost_while_versions_mix(folder, is_before_0_3,
     finally:
         cluster.kill()
         harness.assert_no_panic(order)
+    if is_encrypted:
+        assert_encrypted(order)
 
 
 @pytest.mark.parametrize(("sentinels", "nodes_first"), [(None, True), (passwords("pw"), False), ((), True)])
@@ -185,7 +195,7 @@ def test_an_upgraded_cluster_is_followed_and_unfollowed(folder, is_before_0_3):
 def test_join_waits_for_the_last_old_member(folder, is_before_0_3):
     if is_before_0_3:
         pytest.skip("the old version has no region-port")
-    if subprocess.run([os.environ["OLD"], "cluster", "join", "--help"], capture_output=True).returncode == 0:
+    if old_has("cluster", "join"):
         pytest.skip("the old version has active regions")
     authority = certificates.Authority(pathlib.Path(folder) / "ca")
     east, west = (Region(folder, name, authority, options=("--appendonly", "yes")) for name in ("east", "west"))
@@ -203,6 +213,46 @@ def test_join_waits_for_the_last_old_member(folder, is_before_0_3):
             region.wait_healthy()
         eventually(lambda: west.run("join", "--peer", east.source), "the join")
         assert west.call("GET", "key") == b"old"
+
+
+def test_active_regions_merge_while_versions_mix(folder):
+    if not old_has("cluster", "join"):
+        pytest.skip("the old version has no active regions")
+    authority = certificates.Authority(pathlib.Path(folder) / "ca")
+    east, west = (Region(folder, name, authority, replicas=1, options=shards.DURABLE) for name in ("east", "west"))
+    # Nodes go first in one region, and the sentinel in the other.
+    order = west.nodes + west.sentinels + east.sentinels + east.nodes
+    for process in order:
+        process.command[0] = os.environ["OLD"]
+
+    def write(region, step):
+        name = f"{region.name}{step}"
+        drive(region, [("INCR", "counter"), ("HINCRBY", "hash", "field", 1), ("ZINCRBY", "zset", 1, "member"),
+                       ("SADD", "set", name), ("RPUSH", "list", name), ("XADD", "stream", "*", "from", name),
+                       ("PFADD", "unique", name), ("JSON.SET", "document", f"$.{name}", 1),
+                       ("SET", name, 1), ("DEL", f"{region.name}{step - 1}")])
+
+    with east, west:
+        subprocess.run([os.environ["OLD"], "cluster", "join", "--cluster", west.nodes[0].address,
+                        "--peer", east.source], check=True)
+        drive(east, [("JSON.SET", "document", "$", "{}")])
+        settle(east, west)
+        for step, process in enumerate(order):
+            # The upgraded process takes over changes that the old version has not sent.
+            with disconnected(east, west):
+                write(east, step)
+                write(west, step)
+                upgrade(process)
+                east.wait_healthy()
+                west.wait_healthy()
+            settle(east, west)
+            # The next restart would reset this count.
+            assert not any(east.infos("slots_copied") + west.infos("slots_copied"))
+        counts = [("GET", "counter"), ("HGET", "hash", "field"), ("ZSCORE", "zset", "member"), ("SCARD", "set"),
+                  ("LLEN", "list"), ("XLEN", "stream"), ("PFCOUNT", "unique"), ("JSON.OBJLEN", "document")]
+        assert [int(west.call(*read)) for read in counts] == [2 * len(order)] * len(counts)
+        for name in ("east", "west"):
+            assert [step for step in range(len(order)) if west.call("EXISTS", f"{name}{step}")] == [len(order) - 1]
 
 
 def test_active_regions_enable_new_types_after_the_last_upgrade(folder):
