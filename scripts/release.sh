@@ -1,7 +1,7 @@
 #!/bin/sh
 # Builds release artifacts from a tag: packages, archive, chart, checksums and notes. Does not publish them.
 #
-#     scripts/release.sh v0.3.0 [DIR]      by default target/release-v0.3.0
+#     scripts/release.sh v0.4.0 [DIR]      by default target/release-v0.4.0
 #
 # Uses the tagged sources, not the work tree. Set BINARY to reuse a binary built from the tag.
 set -eu
@@ -11,7 +11,7 @@ refuse() { echo "release: $*" >&2 && exit 1; }
 
 tag=${1:-}
 version=${tag#v}
-git rev-parse -q --verify "refs/tags/$tag" >/dev/null || refuse "there is no tag '$tag'; create it first, for example: git tag v0.3.0"
+git rev-parse -q --verify "refs/tags/$tag" >/dev/null || refuse "there is no tag '$tag'; create it first, for example: git tag v0.4.0"
 out=$(realpath -m "${2:-target/release-$tag}")
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
