@@ -16,6 +16,8 @@ work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 
 version=${VERSION:-$(sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml | head -n 1)}
+# Both package formats reserve the hyphen, and sort 1.0.0~dev before 1.0.0.
+version=$(echo "$version" | tr - '~')
 summary="Redis-compatible in-memory datastore with clusters and sentinels"
 description="Slotward is a replacement for Redis, Redis Cluster and Redis Sentinel:
 clients, tools, configuration files and dump files keep working. Nodes and

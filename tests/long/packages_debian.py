@@ -37,10 +37,13 @@ def test_lintian_finds_no_error(packages):
 
 
 def test_a_tag_becomes_a_release(tmp_path):
-    version = harness.run_binary("--version")[1].split()[1]
+    # Between releases, the sources have a development version. So this tags the latest release commit.
+    version = re.search(r"^## (\d+\.\d+\.\d+)$", (ROOT / "CHANGELOG.md").read_text(), re.MULTILINE)[1]
+    find_commit = ["git", "log", "-1", "--format=%H", "--", f"tests/persistence/releases/{version}.tar.gz"]
+    commit = subprocess.check_output(find_commit, cwd=ROOT, text=True).strip()
     clone, out = tmp_path / "clone", tmp_path / "out"
     subprocess.run(["git", "clone", "-q", ROOT, clone], check=True)
-    subprocess.run(["git", "tag", "-f", f"v{version}"], cwd=clone, check=True)
+    subprocess.run(["git", "tag", "-f", f"v{version}", commit], cwd=clone, check=True)
     subprocess.run([clone / "scripts/release.sh", f"v{version}", out], env={**os.environ, "BINARY": str(BINARY)},
                    check=True)
     checked = subprocess.run(["sha256sum", "--check", "SHA256SUMS"], cwd=out, text=True, capture_output=True,
