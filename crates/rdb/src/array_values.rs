@@ -9,12 +9,10 @@
 //! double (8 bytes, little endian), 3 string of at most seven bytes. Decimals are written as
 //! strings, which is how clients see them.
 
-use std::io::Read;
-
 use slotward_keyspace::{Array, ArrayElement};
 
 use crate::error::RdbError;
-use crate::input::Input;
+use crate::input::AnyInput;
 use crate::output::Output;
 
 const CORRUPT: RdbError = RdbError::Corrupt("invalid array");
@@ -59,7 +57,7 @@ fn fits_inline_int(number: i64) -> bool {
 }
 
 /// Reads an array, which may be empty.
-pub(crate) fn read<R: Read>(input: &mut Input<R>) -> Result<Array, RdbError> {
+pub(crate) fn read(input: &mut AnyInput<'_>) -> Result<Array, RdbError> {
     let mut array = Array::new();
     let count = input.length()?;
     let cursor = match input.length()? {

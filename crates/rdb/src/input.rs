@@ -41,8 +41,7 @@ const BUFFER_BYTES: usize = 64 << 10;
 const PREALLOC_BYTES_MAX: usize = 1 << 20;
 
 /// A buffered byte source that checksums the bytes consumed.
-pub(crate) struct Input<R> {
-    source: R,
+pub(crate) struct Input<R: ?Sized> {
     buffer: Vec<u8>,
     at: usize,
     /// End of the valid data in the buffer.
@@ -57,7 +56,13 @@ pub(crate) struct Input<R> {
     /// Whether the source has reached EOF.
     is_eof: bool,
     limits: ReadLimits,
+    /// Last, so that a reference to any input converts to [`AnyInput`].
+    source: R,
 }
+
+/// The input of the value decoders. They are large, and would otherwise be compiled again for each
+/// type of source. Only a refill of the buffer makes an indirect call.
+pub(crate) type AnyInput<'r> = Input<dyn Read + 'r>;
 
 impl Input<std::io::Empty> {
     /// Reads from a buffer taken at `position` of a stream that is checksummed elsewhere.
@@ -111,6 +116,15 @@ impl<R: Read> Input<R> {
         Input { computes_crc: false, ..Input::new(source, limits) }
     }
 
+    /// Returns the source and the buffered, unconsumed bytes.
+    pub(crate) fn into_rest(mut self) -> (R, Vec<u8>) {
+        self.buffer.truncate(self.end);
+        self.buffer.drain(..self.at);
+        (self.source, self.buffer)
+    }
+}
+
+impl<R: Read + ?Sized> Input<R> {
     /// Stream offset of the next byte.
     pub(crate) fn position(&self) -> u64 {
         self.base_offset + self.at as u64
@@ -173,13 +187,6 @@ impl<R: Read> Input<R> {
         self.crc = crc64(self.crc, &self.buffer[self.crc_offset..self.at]);
         self.crc_offset = self.at;
         self.crc
-    }
-
-    /// Returns the source and the buffered, unconsumed bytes.
-    pub(crate) fn into_rest(mut self) -> (R, Vec<u8>) {
-        self.buffer.truncate(self.end);
-        self.buffer.drain(..self.at);
-        (self.source, self.buffer)
     }
 
     fn refill(&mut self) -> Result<(), RdbError> {
@@ -309,7 +316,7 @@ impl<R: Read> Input<R> {
 }
 
 /// Reads once, retrying if interrupted. Returns 0 at EOF.
-fn read(source: &mut impl Read, buffer: &mut [u8]) -> Result<usize, RdbError> {
+fn read(source: &mut (impl Read + ?Sized), buffer: &mut [u8]) -> Result<usize, RdbError> {
     loop {
         match source.read(buffer) {
             Err(error) if error.kind() == std::io::ErrorKind::Interrupted => {}

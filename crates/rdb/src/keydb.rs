@@ -6,12 +6,10 @@
 //!
 //! In a `DUMP` payload, `mvcc-tstamp` follows the value, and members have no expiry times.
 
-use std::io::Read;
-
 use slotward_keyspace::Value;
 
 use crate::error::RdbError;
-use crate::input::Input;
+use crate::input::AnyInput;
 use crate::member_ttls::checked_time;
 
 /// The only version that KeyDB writes.
@@ -27,7 +25,7 @@ const MEMBER_EXPIRY_HEAD: &[u8] = b"\xfa\x14keydb-subexpire-when";
 const CORRUPT: RdbError = RdbError::Corrupt("invalid KeyDB member expiry");
 
 /// Reads a field's value, if the input continues with that field.
-fn read_field<R: Read>(input: &mut Input<R>, head: &[u8]) -> Result<Option<Vec<u8>>, RdbError> {
+fn read_field(input: &mut AnyInput<'_>, head: &[u8]) -> Result<Option<Vec<u8>>, RdbError> {
     // Reads only while the bytes so far match, so it never waits for input beyond the stream's end.
     while head.starts_with(input.buffered()) && input.read_more(head.len())? {}
     if !input.buffered().starts_with(head) {
@@ -39,13 +37,13 @@ fn read_field<R: Read>(input: &mut Input<R>, head: &[u8]) -> Result<Option<Vec<u
 }
 
 /// Skips the field that ends a `DUMP` payload, if it is there.
-pub(crate) fn skip_timestamp<R: Read>(input: &mut Input<R>) -> Result<(), RdbError> {
+pub(crate) fn skip_timestamp(input: &mut AnyInput<'_>) -> Result<(), RdbError> {
     read_field(input, TIMESTAMP_HEAD).map(drop)
 }
 
 /// Applies the expiry times of `EXPIREMEMBER` to the value that was just read.
-pub(crate) fn read_member_expiries<R: Read>(
-    input: &mut Input<R>,
+pub(crate) fn read_member_expiries(
+    input: &mut AnyInput<'_>,
     value: &mut Value,
 ) -> Result<(), RdbError> {
     while let Some(member) = read_field(input, MEMBER_HEAD)? {

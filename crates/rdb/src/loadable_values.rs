@@ -1,13 +1,12 @@
 //! Values of the types that loadable modules define.
 
-use std::io::Read;
 use std::sync::Arc;
 
 use slotward_keyspace::Value;
 use slotward_types::{ModuleTypes, ModuleValue, Part, Parts, SavedValue, WriteParts};
 
 use crate::error::RdbError;
-use crate::input::Input;
+use crate::input::AnyInput;
 use crate::module_values::is_built_in_type;
 use crate::modules::{self, DOUBLE, END, FLOAT, PartWriter, SIGNED, STRING, UNSIGNED};
 use crate::output::Output;
@@ -37,8 +36,8 @@ pub(crate) fn write(out: &mut Output<'_>, key: &[u8], value: &ModuleValue) {
 
 /// Reads the parts that follow a type ID. If the type is not accepted, skips them, and the reader
 /// decides how to treat the key.
-pub(crate) fn read<R: Read>(
-    input: &mut Input<R>,
+pub(crate) fn read(
+    input: &mut AnyInput<'_>,
     name: String,
     version: u64,
     types: &ModuleTypes,
@@ -61,7 +60,7 @@ pub(crate) fn read<R: Read>(
     Ok(DecodedValue::Value(Value::Module(value)))
 }
 
-fn read_parts<R: Read>(input: &mut Input<R>) -> Result<Parts, RdbError> {
+fn read_parts(input: &mut AnyInput<'_>) -> Result<Parts, RdbError> {
     let mut parts = Parts::default();
     loop {
         match input.length()? {

@@ -4,13 +4,11 @@
 //! each member, its score in a sorted set, and its expiry time plus one, or 0. The set types of Redis
 //! 8.12 are only read, because no server was available to test writing them.
 
-use std::io::Read;
-
 use slotward_keyspace::{EncodingLimits, Expiring, Item, Pack, Set, SortedSet, Value};
 use slotward_types::{ReadParts, UnixMillis, WriteParts};
 
 use crate::error::RdbError;
-use crate::input::Input;
+use crate::input::AnyInput;
 use crate::modules::{END, PartReader, PartWriter, module_type_id};
 use crate::output::Output;
 use crate::values::write_type_and_key;
@@ -66,8 +64,8 @@ pub(crate) fn write_member(
 }
 
 /// Reads one of the two module types.
-pub(crate) fn read<R: Read>(
-    parts: &mut PartReader<'_, R>,
+pub(crate) fn read(
+    parts: &mut PartReader<'_, '_>,
     type_id: u64,
     limits: &EncodingLimits,
 ) -> Result<Value, RdbError> {
@@ -89,8 +87,8 @@ pub(crate) fn read<R: Read>(
 }
 
 /// Reads a set of Redis 8.12.
-pub(crate) fn read_redis_set<R: Read>(
-    input: &mut Input<R>,
+pub(crate) fn read_redis_set(
+    input: &mut AnyInput<'_>,
     value_kind: u8,
     limits: &EncodingLimits,
 ) -> Result<Set, RdbError> {

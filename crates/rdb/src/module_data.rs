@@ -1,12 +1,11 @@
 //! Module auxiliary data that this server supports: search definitions.
 
 use std::collections::VecDeque;
-use std::io::Read;
 
 use slotward_types::{InvalidParts, ReadParts, WriteParts};
 
 use crate::error::RdbError;
-use crate::input::{Input, Length};
+use crate::input::{AnyInput, Length};
 use crate::modules::{
     DOUBLE, END, FLOAT, PartWriter, SIGNED, STRING, UNSIGNED, module_type_id, type_name,
     type_version,
@@ -116,10 +115,7 @@ pub(crate) fn write(
 
 /// Reads the auxiliary data that follows a module type ID. Returns `None`, consuming nothing, if
 /// the type is unknown.
-pub(crate) fn read<R: Read>(
-    input: &mut Input<R>,
-    type_id: u64,
-) -> Result<Option<ModuleData>, RdbError> {
+pub(crate) fn read(input: &mut AnyInput<'_>, type_id: u64) -> Result<Option<ModuleData>, RdbError> {
     const CORRUPT: RdbError = RdbError::Corrupt("invalid module data");
     let name = type_name(type_id);
     if !SUPPORTED_TYPES.contains(&name.as_str()) {

@@ -3,8 +3,6 @@
 //! Each supported type has a `write_*` function and a branch in [`read`]. Other types
 //! belong to loadable modules.
 
-use std::io::Read;
-
 use slotward_json::Document;
 use slotward_keyspace::{EncodingLimits, Value, VectorSet};
 use slotward_sketch::{Sketch, SketchKind};
@@ -12,7 +10,7 @@ use slotward_suggest::Suggestions;
 use slotward_timeseries::Series;
 
 use crate::error::RdbError;
-use crate::input::Input;
+use crate::input::AnyInput;
 use crate::loadable_values;
 use crate::member_ttls;
 use crate::modules::{self, END, PartReader, PartWriter};
@@ -74,8 +72,8 @@ pub fn is_built_in_type(name: &str) -> bool {
 }
 
 /// Reads the module value that follows a key.
-pub(crate) fn read<R: Read>(
-    input: &mut Input<R>,
+pub(crate) fn read(
+    input: &mut AnyInput<'_>,
     limits: &EncodingLimits,
 ) -> Result<DecodedValue, RdbError> {
     let type_id = input.length()?;

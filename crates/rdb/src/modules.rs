@@ -2,12 +2,10 @@
 //!
 //! A module type ID packs a nine-character name (six bits each) and a ten-bit version.
 
-use std::io::Read;
-
 use slotward_types::{InvalidParts, Pieces, ReadParts, WriteParts};
 
 use crate::error::RdbError;
-use crate::input::{Input, Length};
+use crate::input::{AnyInput, Length};
 use crate::output::Output;
 
 /// Module opcode: end of value.
@@ -89,9 +87,9 @@ impl WriteParts for PartWriter<'_, '_> {
 }
 
 /// Reads the parts of a value.
-pub(crate) struct PartReader<'i, R>(pub(crate) &'i mut Input<R>);
+pub(crate) struct PartReader<'i, 'r>(pub(crate) &'i mut AnyInput<'r>);
 
-impl<R: Read> PartReader<'_, R> {
+impl PartReader<'_, '_> {
     fn expect_opcode(&mut self, opcode: u64) -> Result<(), RdbError> {
         if self.0.length()? == opcode {
             Ok(())
@@ -106,7 +104,7 @@ impl<R: Read> PartReader<'_, R> {
     }
 }
 
-impl<R: Read> ReadParts for PartReader<'_, R> {
+impl ReadParts for PartReader<'_, '_> {
     type Error = RdbError;
 
     fn number(&mut self) -> Result<u64, RdbError> {
@@ -127,7 +125,7 @@ impl<R: Read> ReadParts for PartReader<'_, R> {
 
 /// Skips parts through the end marker. Returns whether any was nonzero or non-empty: modules
 /// without data write a count of 0.
-pub(crate) fn skip_parts<R: Read>(input: &mut Input<R>) -> Result<bool, RdbError> {
+pub(crate) fn skip_parts(input: &mut AnyInput<'_>) -> Result<bool, RdbError> {
     let mut has_content = false;
     loop {
         has_content |= match input.length_or_special()? {
@@ -143,7 +141,7 @@ pub(crate) fn skip_parts<R: Read>(input: &mut Input<R>) -> Result<bool, RdbError
 
 /// Skips module auxiliary data: its `when` field (before or after the keys) and its parts. Returns
 /// whether it had any content.
-pub(crate) fn skip_aux<R: Read>(input: &mut Input<R>) -> Result<bool, RdbError> {
+pub(crate) fn skip_aux(input: &mut AnyInput<'_>) -> Result<bool, RdbError> {
     if input.length()? != UNSIGNED {
         return Err(RdbError::Corrupt("invalid module data"));
     }

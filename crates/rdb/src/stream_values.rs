@@ -4,13 +4,11 @@
 //! time, so the seen time is used on load. A stream that has used `IDMP` or `XNACK` needs the
 //! format of Redis 8.8.
 
-use std::io::Read;
-
 use slotward_keyspace::{Idempotency, Stream, StreamGroup, StreamId};
 use slotward_types::UnixMillis;
 
 use crate::error::RdbError;
-use crate::input::Input;
+use crate::input::AnyInput;
 use crate::output::Output;
 use crate::values::{write_pack, write_type_and_key};
 use crate::wire::kind;
@@ -98,7 +96,7 @@ fn write_group(out: &mut Output<'_>, name: &[u8], group: &StreamGroup, is_extend
 }
 
 /// Reads a stream in any format version. Each version extends the previous one.
-pub(crate) fn read<R: Read>(input: &mut Input<R>, value_kind: u8) -> Result<Stream, RdbError> {
+pub(crate) fn read(input: &mut AnyInput<'_>, value_kind: u8) -> Result<Stream, RdbError> {
     let mut stream = Stream::new();
     let log = stream.log_mut();
     for _ in 0..input.length()? {
@@ -133,7 +131,7 @@ pub(crate) fn read<R: Read>(input: &mut Input<R>, value_kind: u8) -> Result<Stre
     Ok(stream)
 }
 
-fn read_idempotency<R: Read>(input: &mut Input<R>) -> Result<Idempotency, RdbError> {
+fn read_idempotency(input: &mut AnyInput<'_>) -> Result<Idempotency, RdbError> {
     let duration_s = input.length()?;
     let iids_max = input.length()?;
     if !(1..=Idempotency::DURATION_S_MAX.into()).contains(&duration_s)
@@ -153,16 +151,16 @@ fn read_idempotency<R: Read>(input: &mut Input<R>) -> Result<Idempotency, RdbErr
     Ok(state)
 }
 
-fn read_id<R: Read>(input: &mut Input<R>) -> Result<StreamId, RdbError> {
+fn read_id(input: &mut AnyInput<'_>) -> Result<StreamId, RdbError> {
     Ok(StreamId::new(input.length()?, input.length()?))
 }
 
-fn read_timestamp<R: Read>(input: &mut Input<R>) -> Result<UnixMillis, RdbError> {
+fn read_timestamp(input: &mut AnyInput<'_>) -> Result<UnixMillis, RdbError> {
     Ok(UnixMillis(i64::from_le_bytes(input.array()?)))
 }
 
-fn read_group<R: Read>(
-    input: &mut Input<R>,
+fn read_group(
+    input: &mut AnyInput<'_>,
     value_kind: u8,
     stream: &mut Stream,
 ) -> Result<(), RdbError> {

@@ -4,8 +4,6 @@
 //! collections keep their packed encoding, except string sets, whose listpack format is newer.
 //! Reads the formats of all versions.
 
-use std::io::Read;
-
 use slotward_keyspace::{
     EncodingLimits, Expiring, Hash, IntSet, Item, List, ListNode, Pack, Set, SortedSet, Str,
     StrBuf, Value, ValueRef,
@@ -15,7 +13,7 @@ use slotward_types::UnixMillis;
 
 use crate::array_values;
 use crate::error::RdbError;
-use crate::input::Input;
+use crate::input::AnyInput;
 use crate::large::HashFormat;
 use crate::loadable_values;
 use crate::member_ttls;
@@ -160,8 +158,8 @@ pub(crate) enum DecodedValue {
 }
 
 /// Reads a value of this kind.
-pub(crate) fn read_value<R: Read>(
-    input: &mut Input<R>,
+pub(crate) fn read_value(
+    input: &mut AnyInput<'_>,
     value_kind: u8,
     limits: &EncodingLimits,
 ) -> Result<DecodedValue, RdbError> {
@@ -223,8 +221,8 @@ fn pack(bytes: Vec<u8>) -> Result<Pack, RdbError> {
     Pack::from_untrusted(&bytes).map_err(|_| RdbError::Corrupt("invalid listpack"))
 }
 
-fn read_list<R: Read>(
-    input: &mut Input<R>,
+fn read_list(
+    input: &mut AnyInput<'_>,
     value_kind: u8,
     limits: &EncodingLimits,
 ) -> Result<List, RdbError> {
@@ -263,8 +261,8 @@ fn push_ziplist(list: &mut List, bytes: &[u8], limits: &EncodingLimits) -> Resul
     Ok(())
 }
 
-fn read_hash<R: Read>(
-    input: &mut Input<R>,
+fn read_hash(
+    input: &mut AnyInput<'_>,
     value_kind: u8,
     limits: &EncodingLimits,
 ) -> Result<Hash, RdbError> {
@@ -354,8 +352,8 @@ fn add_field(
 }
 
 /// Reads all field names, then all values.
-pub(crate) fn read_compact_hash<R: Read>(
-    input: &mut Input<R>,
+pub(crate) fn read_compact_hash(
+    input: &mut AnyInput<'_>,
     value_kind: u8,
     limits: &EncodingLimits,
 ) -> Result<DecodedValue, RdbError> {
@@ -391,8 +389,8 @@ fn fill_hash(hash: &mut Hash, items: &[Item<'_>], limits: &EncodingLimits) -> Re
     Ok(())
 }
 
-fn read_set<R: Read>(
-    input: &mut Input<R>,
+fn read_set(
+    input: &mut AnyInput<'_>,
     value_kind: u8,
     limits: &EncodingLimits,
 ) -> Result<Set, RdbError> {
@@ -421,8 +419,8 @@ fn read_set<R: Read>(
     }
 }
 
-fn read_zset<R: Read>(
-    input: &mut Input<R>,
+fn read_zset(
+    input: &mut AnyInput<'_>,
     value_kind: u8,
     limits: &EncodingLimits,
 ) -> Result<SortedSet, RdbError> {
