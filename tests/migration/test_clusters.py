@@ -116,7 +116,7 @@ def cut_over(migration, writers):
 @pytest.mark.parametrize("name", ["redis-8.8", "valkey-9.1"])
 def test_a_cluster_moves_in_and_back_without_losing_a_write(name, start_peer, migration, folder, cleanup):
     old, reference = peer_cluster(start_peer, name), start_peer(name)
-    new = harness.Cluster(folder, masters=4)
+    new = harness.Cluster(folder, masters=4, sentinel_count=1)
     cleanup.callback(new.kill)
     new.start()
     assert harness.run_binary("cluster", "create", "--masters", 4, *(node.address for node in new.nodes))[0] == 0

@@ -5,6 +5,7 @@ import re
 import pytest
 import redis
 
+from support import harness, small
 from support.harness import Process, eventually, free_port, peers
 from support.resp import Connection, Error, Status
 
@@ -44,12 +45,22 @@ def oracle(tmp_path_factory):
         process.kill()
 
 
-@pytest.fixture
-def pair(start_node):
-    """A node and a replica of it."""
-    processes = [start_node("--save", ""), start_node("--save", "")]
+@pytest.fixture(scope="module")
+def pair(tmp_path_factory):
+    """A node and a replica of it, for tests that only read."""
+    processes = [harness.node(tmp_path_factory.mktemp(role), "--save", "").start() for role in ("master", "replica")]
     follow(*processes)
-    return processes
+    yield processes
+    for process in processes:
+        process.kill()
+    harness.assert_no_panic(processes)
+
+
+@pytest.fixture(scope="module")
+def shared_cluster(tmp_path_factory):
+    """Three masters with a replica each. One sentinel is enough, because nothing fails."""
+    with small.running(small.cluster(tmp_path_factory.mktemp("cluster"), replicas=1)) as cluster:
+        yield cluster
 
 
 def follow(master, replica):
@@ -165,10 +176,12 @@ def test_categories_hold_what_they_hold_in_redis(oracle, pair):
         assert ours - of_modules == theirs - of_modules, category
 
 
-def test_replication_is_measured(pair):
-    master, replica = pair
+def test_replication_is_measured(start_node):
+    master, replica = pair = [start_node("--save", "") for _ in range(2)]
+    follow(master, replica)
+    client = master.client()
     for number in range(200):
-        master.call("SET", f"key:{number}", "x" * 1000)
+        client.set(f"key:{number}", "x" * 1000)
     eventually(lambda: replica.call("GET", "key:199"), "the copy")
     written, read = (sections(node, "stats")["Stats"] for node in pair)
     assert int(written["total_net_repl_output_bytes"]) > 200_000

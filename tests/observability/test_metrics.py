@@ -243,7 +243,7 @@ def watched_group(folder):
 
 @pytest.fixture(scope="module")
 def shared_group(tmp_path_factory):
-    """A watched group for tests that only read."""
+    """A watched group for tests that leave all its processes running."""
     with watched(tmp_path_factory.mktemp("watched")) as started:
         yield started
 
@@ -295,8 +295,8 @@ def test_sentinels_ask_nobody_but_their_nodes(shared_group):
             stranger.accept()
 
 
-def test_a_frozen_node_is_down_and_holds_up_nobody(watched_group):
-    group, ports = watched_group
+def test_a_frozen_node_is_down_and_holds_up_nobody(shared_group):
+    group, ports = shared_group
     replica = next(node for node in group.nodes if node.port != group.master_port())
     replica.signal(signal.SIGSTOP)
     try:

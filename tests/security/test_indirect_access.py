@@ -71,7 +71,8 @@ def test_a_rule_needs_the_right_to_read_its_source(start_node):
     assert client.pipeline([*map(split, lines)])[-1] == Error(b"NOPERM No permissions to access a key")
 
 
-def test_the_documented_users_work_with_a_cluster_client(cluster):
+def test_the_documented_users_work_with_a_cluster_client(small_cluster):
+    cluster = small_cluster
     for line in re.findall(r"^ACL SETUSER .*", (harness.ROOT / "docs/operate/security.md").read_text(), re.M):
         Client(cluster.nodes[0]).check(*split(line))
     harness.eventually(lambda: all(node.call("ACL", "GETUSER", "reports") for node in cluster.nodes), "the users")
@@ -86,7 +87,8 @@ def test_the_documented_users_work_with_a_cluster_client(cluster):
 
 
 @pytest.mark.parametrize("request_", ["FT.DROPINDEX i DD", "FT.SEARCH i *"])
-def test_a_waiting_request_does_not_reach_an_index_that_took_the_name(cluster, request_):
+def test_a_waiting_request_does_not_reach_an_index_that_took_the_name(small_cluster, request_):
+    cluster = small_cluster
     admin, user, keys = Client(cluster.nodes[0]), Client(cluster.nodes[0]), [f"their:{n}" for n in range(20)]
     client = cluster.client()
     assert all(client.hset(key, "t", "classified") for key in keys)

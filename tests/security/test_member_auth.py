@@ -74,7 +74,7 @@ def test_a_first_password_fails_no_request(folder, sentinels):
 
 
 def test_a_script_for_redis_sets_the_password_node_by_node(folder, start_node):
-    with Secured(folder, "first", sentinels=()) as cluster:
+    with Secured(folder, "first", sentinels=(), sentinel_count=1) as cluster:
         cluster.start().tool("password", "--new-pass", "old")
         for node in cluster.nodes:
             node.call("CONFIG", "SET", "masterauth", "new", password="old")
@@ -89,7 +89,7 @@ def test_a_script_for_redis_sets_the_password_node_by_node(folder, start_node):
 
 
 def test_a_process_at_the_address_of_a_member_is_sent_no_password(folder):
-    with Secured(folder, "planted", sentinels=()) as cluster:
+    with Secured(folder, "planted", sentinels=(), sentinel_count=1) as cluster:
         cluster.start().wait_enforced()
         cluster.nodes[3].kill()
         with socket.create_server((HOST, cluster.nodes[3].port)) as listener:
@@ -172,7 +172,8 @@ def test_certificates_are_renewed_and_the_old_ones_expire_under_writes(tmp_path,
                 eventually(lambda: ssl.get_server_certificate((HOST, port)) == pem, f"the new certificate on {port}")
             return new.not_valid_after_utc.timestamp()
 
-        with writing(cluster, dict):
+        # Each write costs a TLS handshake.
+        with writing(cluster, dict, pause_s=0.1):
             old_end, new_end = renew(15), renew(25 * 86400)
             eventually(lambda: datetime.datetime.now().timestamp() > old_end + 1, "the old certificate to expire")
             cluster.nodes[3].stop()

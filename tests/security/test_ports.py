@@ -64,7 +64,7 @@ def context_of(authority):
 def test_only_health_checks_answer_without_credentials(tmp_path, external):
     authority, methods = Authority(tmp_path / "authority"), list(grpc_methods())
     application, tls = context_of(authority), authority.server_options()
-    with Secured(tmp_path, "pw", tls, (*tls, *passwords("pw")) if external else None) as cluster:
+    with Secured(tmp_path, "pw", tls, (*tls, *passwords("pw")) if external else None, sentinel_count=1) as cluster:
         process, grpc, secure, web = cluster.processes[0], cluster.grpc_ports[0], free_port(), free_port()
         process.command += ["--tls-port", str(secure), "--http-port", str(web)]
         cluster.start().wait_enforced()

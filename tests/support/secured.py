@@ -1,6 +1,7 @@
 """Clusters with passwords, and a gRPC client that has only what it is given."""
 
 import contextlib
+import functools
 import hashlib
 import hmac
 import json
@@ -23,9 +24,14 @@ def passwords(word):
     return ("--requirepass", word, "--masterauth", word) if word else ()
 
 
+@functools.cache
+def member_key(password):
+    return hashlib.pbkdf2_hmac("sha256", password.encode(), b"slotward member authentication 1", 100_000)
+
+
 def handshake(connection, password):
     """The client's half of member authentication. It goes on whatever the server replies."""
-    key = hashlib.pbkdf2_hmac("sha256", password.encode(), b"slotward member authentication 1", 100_000)
+    key = member_key(password)
     nonce = os.urandom(32)
     connection.sendall(MAGIC + nonce)
     theirs = connection.recv(40)[8:]
@@ -57,9 +63,9 @@ def grpc_answers(port, method=GET_TOPOLOGY, password=None, tls=None, host=HOST):
 class Secured(contextlib.AbstractContextManager):
     """Two masters with a replica each. Without `sentinels` (their options), the sentinels live in the nodes."""
 
-    def __init__(self, folder, password, options=(), sentinels=None):
+    def __init__(self, folder, password, options=(), sentinels=None, sentinel_count=3):
         self.folder, self.tool_options = folder, []
-        self.sentinels = [] if sentinels is None else harness.sentinels(folder, 3, *sentinels)
+        self.sentinels = [] if sentinels is None else harness.sentinels(folder, sentinel_count, *sentinels)
         self.joining = ["--cluster-enabled", "yes"]
         if self.sentinels:
             self.joining += ["--sentinels", harness.sentinel_list(self.sentinels)]
@@ -114,12 +120,12 @@ class Secured(contextlib.AbstractContextManager):
 
 
 @contextlib.contextmanager
-def writing(cluster, login):
+def writing(cluster, login, pause_s=0.02):
     """Writes to both masters, each time on a new connection with the options `login()`. No request may fail."""
     done, outcomes = threading.Event(), []
 
     def write():
-        while not done.wait(0.02):
+        while not done.wait(pause_s):
             for node, key in zip(cluster.nodes, ("{b}", "{a}")):
                 try:
                     outcomes.append(node.call("SET", key, 1, **login()))

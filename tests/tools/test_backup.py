@@ -20,7 +20,8 @@ from support.harness import BINARY, HOST, Cluster, Group, eventually, run_binary
 class Journal:
     """Writers that know what they were answered: each writes one new key after the other, to any shard."""
 
-    def __init__(self, cluster, writers=3):
+    def __init__(self, cluster, writers=3, pause_s=0):
+        self.pause_s = pause_s
         self.done = [[] for _ in range(writers)]
         self.stopping = threading.Event()
         self.clients = [cluster.client() for _ in range(writers)]
@@ -28,7 +29,7 @@ class Journal:
 
     def _write(self, client, index):
         mine = self.done[index]
-        while not self.stopping.is_set():
+        while not self.stopping.wait(self.pause_s):
             key = f"{index}:{len(mine)}"
             sent = time.time()
             assert client.set(key, len(mine))
@@ -80,7 +81,7 @@ def keys_of(client):
 
 @pytest.fixture(scope="module")
 def source(tmp_path_factory):
-    cluster = Cluster(tmp_path_factory.mktemp("source"))
+    cluster = Cluster(tmp_path_factory.mktemp("source"), sentinel_count=1)
     cluster.start().create()
     yield cluster
     cluster.kill()
@@ -140,7 +141,7 @@ def test_one_moment_of_a_cluster_under_writes_fills_another(source, empty_cluste
 def test_any_second_after_a_backup(source, folder, start_node):
     source.client().flushall(target_nodes=redis.RedisCluster.PRIMARIES)
     store = pathlib.Path(folder) / "store"
-    with Journal(source) as journal:
+    with Journal(source, pause_s=0.005) as journal:
         journal.wait(20)
         since = time.time()
         command = [BINARY, "backup", store, "--cluster", source.nodes[0].address, "--follow", "--every", "1"]

@@ -23,7 +23,8 @@ def counts(cluster):
     return {port: sum(map(size, slots)) for slots, port in cluster.owners(cluster.nodes[0]).items()}
 
 
-def test_a_cluster_grows_is_balanced_and_shrinks(cluster):
+def test_a_cluster_grows_is_balanced_and_shrinks(replicated_cluster):
+    cluster = replicated_cluster
     before = counts(cluster)
     writers = Writers(cluster)
     eventually(lambda: all(len(mine) > 500 for mine in writers.acknowledged), "some keys")
@@ -67,8 +68,8 @@ def test_a_cluster_grows_is_balanced_and_shrinks(cluster):
         assert {key: value for key, value in mine.items() if client.get(key) != value} == {}
 
 
-def test_what_cannot_be_done_is_said(cluster):
-    node = cluster.nodes[0].address
+def test_what_cannot_be_done_is_said(small_cluster):
+    node = small_cluster.nodes[0].address
     for words, reason in [
         (("failover", "--cluster", node, "nobody"), "no node 'nobody'"),
         (("reshard", "--cluster", node, "--to", node, "--slots", 16384), "there are only"),

@@ -8,6 +8,7 @@ import termios
 
 import pytest
 
+from support import harness
 from support.certificates import Authority
 from support.harness import BINARY, HOST, free_port, run_binary
 
@@ -71,11 +72,6 @@ def test_concurrent_changes_are_kept_and_a_url_replaces_the_profile(profiles):
     assert profiles.read_text().count(f"{HOST}:2") == 6 and "tls" not in profiles.read_text()
 
 
-def test_sentinel_of_a_group_is_not_taken_for_an_empty_cluster(plain_group):
-    for command in (["doctor"], ["top", "--once"]):
-        assert "specify a data node" in fails(*command, "--cluster", plain_group.sentinels[0].address)
-
-
 @pytest.mark.parametrize(("line", "cause"), [
     ("    tsl: true", "line 4"), ("    pass: #x", "quotes"), ("    tls: maybe", "true or false"), ("  a: {}", "twice"),
 ])
@@ -124,6 +120,23 @@ def test_an_address_without_a_port_is_explained(profiles):
         assert "expected HOST:PORT" in fails(*command, "--cluster", HOST), command
 
 
-def test_doctor_finds_the_nodes_as_status_does(plain_group):
-    _, out, error = run_binary("doctor", "--sentinels", plain_group.sentinels[0].address)
-    assert f"{len(plain_group.nodes)} nodes checked" in out, out + error
+@pytest.fixture(scope="module")
+def group(tmp_path_factory):
+    """A master, two replicas and one sentinel, for tests that only read."""
+    group = harness.PlainGroup(tmp_path_factory.mktemp("group"), sentinel_count=1)
+    try:
+        group.start().wait_settled()
+        yield group
+    finally:
+        group.kill()
+        harness.assert_no_panic(group.sentinels + group.nodes)
+
+
+def test_sentinel_of_a_group_is_not_taken_for_an_empty_cluster(group):
+    for command in (["doctor"], ["top", "--once"]):
+        assert "specify a data node" in fails(*command, "--cluster", group.sentinels[0].address)
+
+
+def test_doctor_finds_the_nodes_as_status_does(group):
+    _, out, error = run_binary("doctor", "--sentinels", group.sentinels[0].address)
+    assert f"{len(group.nodes)} nodes checked" in out, out + error

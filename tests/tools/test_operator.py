@@ -30,7 +30,7 @@ def small(tmp_path):
     made = []
 
     def make(*options, replicas=0):
-        cluster = Cluster(tmp_path, masters=2, replicas=replicas, options=options)
+        cluster = Cluster(tmp_path, masters=2, replicas=replicas, options=options, sentinel_count=1)
         made.append(cluster)
         cluster.start()
         environment = {"REDISCLI_AUTH": "old"}
@@ -59,7 +59,7 @@ class Logins:
             thread.start()
 
     def run(self, node, key):
-        while not self.stop.is_set():
+        while not self.stop.wait(0.005):
             try:
                 node.call("SET", key, self.count, password=self.password)
                 self.count += 1

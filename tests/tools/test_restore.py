@@ -100,7 +100,7 @@ def test_everything_returns_in_another_layout(start_node, tmp_path, is_encrypted
 def test_every_second_of_a_reshard_under_writes(start_node, tmp_path, way):
     source, target = Masters(start_node, 2), start_node()
     ids = [node.call("CLUSTER", "MYID") for node in source]
-    with Journal(source, writers=1) as journal, Following(tmp_path, source[0]) as following:
+    with Journal(source, writers=1, pause_s=0.002) as journal, Following(tmp_path, source[0]) as following:
         first, moves = following.catch_up(), 0
         # At least there and back, however long a move takes.
         while moves < 2 or time.time() < first + 5:
@@ -151,7 +151,9 @@ def test_following_outlasts_a_new_shard_and_its_first_node(start_node, tmp_path)
     assert "50 keys" in slotward("restore", tmp_path, "--cluster", target.address)
 
 
-def test_following_outlasts_two_failovers_between_its_polls(cluster, tmp_path):
+def test_following_outlasts_two_failovers_between_its_polls(replicated_cluster, tmp_path):
+    cluster = replicated_cluster
+
     def set_user(*rules):
         cluster.master_of("a").call("ACL", "SETUSER", "backup", *rules)
         wanted = cluster.master_of("a").call("ACL", "LIST")

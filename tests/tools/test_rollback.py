@@ -22,7 +22,8 @@ def work(node):
 @pytest.fixture(scope="module")
 def lost_writes(tmp_path_factory):
     """The new master of a group whose old master has a rollback file, and that file's name and contents."""
-    group = harness.PlainGroup(tmp_path_factory.mktemp("rollback"), nodes=2, options=DURABLE).start()
+    folder = tmp_path_factory.mktemp("rollback")
+    group = harness.PlainGroup(folder, nodes=2, options=DURABLE, sentinel_count=1).start()
     old, new = pair(group)
     old.call("XGROUP", "CREATE", "orders", "g", 0, "MKSTREAM")
     old.wait_replicated(1)

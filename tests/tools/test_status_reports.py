@@ -18,11 +18,11 @@ RECOVER = "slotward cluster recover"
 
 @pytest.fixture
 def form(folder):
-    """Forms a cluster under three sentinels; kills it at the end."""
+    """Forms a cluster; kills it at the end."""
     clusters = []
 
-    def start(masters, replicas):
-        cluster = harness.Cluster(folder, masters=masters, replicas=replicas)
+    def start(masters, replicas, sentinels=1):
+        cluster = harness.Cluster(folder, masters=masters, replicas=replicas, sentinel_count=sentinels)
         clusters.append(cluster)
         cluster.start()
         tool("cluster", "create", "--masters", masters, *(node.address for node in cluster.nodes))
@@ -67,7 +67,7 @@ def lose_folders(processes):
 
 
 def test_a_dead_node_and_a_shard_without_a_master(form):
-    master, other, *replicas = form(2, 1).nodes
+    master, other, *replicas = form(2, 1, sentinels=3).nodes
     replica = next(node for node in replicas if node.info("replication")["master_port"] == master.port)
     assert json.loads(tool("cluster", "status", "--json", "--cluster", other.address))["problems"] == []
 
@@ -100,7 +100,7 @@ def test_a_group_without_slots(plain_group):
 
 
 def test_a_lost_majority_and_empty_sentinels(form):
-    cluster = form(1, 1)
+    cluster = form(1, 1, sentinels=3)
     node = cluster.nodes[0]
     leader = json.loads(node.call("SLOTWARD", "STATUS"))["leader"]
     followers = [sentinel for sentinel in cluster.sentinels if sentinel.address != leader]

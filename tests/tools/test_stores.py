@@ -23,6 +23,11 @@ def source(tmp_path_factory: pytest.TempPathFactory) -> Iterator[harness.Process
     harness.assert_no_panic([node])
 
 
+@pytest.fixture(scope="module")
+def digest(source: harness.Process) -> str:
+    return source.call("DEBUG", "DIGEST")
+
+
 def slotward(*arguments: object, environment: dict[str, str], fails: bool = False) -> str:
     status, out, err = run_binary(*arguments, environment=environment)
     assert (status != 0) == fails, f"{arguments}: {status}\n{out}{err}"
@@ -30,7 +35,7 @@ def slotward(*arguments: object, environment: dict[str, str], fails: bool = Fals
 
 
 @pytest.mark.parametrize("dialect", s3_dialects.ALL)
-def test_every_store_takes_a_backup_and_gives_it_back(dialect, source, folder, start_node):
+def test_every_store_takes_a_backup_and_gives_it_back(dialect, source, digest, folder, start_node):
     new = pathlib.Path(folder) / "new"
     with s3_server.Store(dialect=dialect()) as store:
         # The region is not told: the store names it, or does not mind.
@@ -43,7 +48,7 @@ def test_every_store_takes_a_backup_and_gives_it_back(dialect, source, folder, s
         slotward("restore", *place, "--folders", new, environment=environment)
         assert store.refused == 0
     restored = start_node("--dir", new, "--enable-debug-command", "yes")
-    assert restored.call("DEBUG", "DIGEST") == source.call("DEBUG", "DIGEST")
+    assert restored.call("DEBUG", "DIGEST") == digest
 
 
 def test_a_refusal_says_what_to_do(folder):

@@ -92,7 +92,8 @@ def test_the_log_says_what_to_do(start_node):
     eventually(lambda: 'message=audit' in node.log and 'command="config set timeout 0"' in node.log, "another form")
 
 
-def test_the_largest_keys_of_replicas_are_listed(cluster):
+def test_the_largest_keys_of_replicas_are_listed(replicated_cluster):
+    cluster = replicated_cluster
     cluster.client().set("hello", "world")
     eventually(lambda: sum(node.call("DBSIZE") for node in cluster.nodes) == 2, "the replica to have the key")
     status, output, _ = run_binary("top", "--cluster", cluster.nodes[0].address, "--once", "--keys")

@@ -139,7 +139,8 @@ def start(node, *words, **options):
     return subprocess.Popen([BINARY, *words, "--cluster", node.address], text=True, **options)
 
 
-def test_transfers_follow_slot_moves_and_failovers(cluster):
+def test_transfers_follow_slot_moves_and_failovers(replicated_cluster):
+    cluster = replicated_cluster
     lines, first = strings(6000, "x" * 200), cluster.nodes[0]
     with start(first, "import", "-", stdin=subprocess.PIPE) as importing:
         importing.stdin.write(lines[:len(lines) // 2])

@@ -52,6 +52,17 @@ def up(layout, **options):
     return out, err
 
 
+def check_status_as_table_and_json(layout):
+    sentinels = ",".join(f"{HOST}:{layout['sentinel_port'] + n}" for n in range(3))
+    status, out, err = run_binary("cluster", "status", "--wide", "--sentinels", sentinels)
+    assert status == 0, err
+    assert out.count("master") == 3 and out.count("replica") == 3, out
+    assert "leader" in out and "lease" in out
+    status, out, err = run_binary("cluster", "status", "--json", "--sentinels", sentinels)
+    report = json.loads(out)
+    assert len(report["shards"]) == 3
+
+
 def test_up_forms_finds_and_heals(layout):
     port = layout["port"]
     out, err = up(layout)
@@ -61,6 +72,7 @@ def test_up_forms_finds_and_heals(layout):
     assert redis_cli("-c", "-p", port, "SET", "kept", "1").strip().endswith("OK")
     before = pids(layout["data"])
     assert len(before) == 9
+    check_status_as_table_and_json(layout)
 
     # Again: it finds what is there.
     out, err = up(layout)
@@ -90,18 +102,6 @@ def test_who_ends_while_it_is_waited_for_is_started_again(layout):
     assert {each for each in after if after[each] != before[each]} == {name}, out + err
 
 
-def test_status_as_table_and_json(layout):
-    up(layout)
-    sentinels = ",".join(f"{HOST}:{layout['sentinel_port'] + n}" for n in range(3))
-    status, out, err = run_binary("cluster", "status", "--wide", "--sentinels", sentinels)
-    assert status == 0, err
-    assert out.count("master") == 3 and out.count("replica") == 3, out
-    assert "leader" in out and "lease" in out
-    status, out, err = run_binary("cluster", "status", "--json", "--sentinels", sentinels)
-    report = json.loads(out)
-    assert len(report["shards"]) == 3
-
-
 def test_a_taken_port_is_said_clearly(layout):
     os.makedirs(layout["data"])
     with socket.socket() as other:
@@ -127,7 +127,7 @@ def test_down_twice(layout):
 
 def test_form_does_what_is_missing_and_clients_from_elsewhere_are_told_their_host(folder):
     outside = ("--announce-to", f"{HOST}/32 outside.example")
-    cluster = Cluster(folder, masters=2, options=outside, sentinel_options=outside)
+    cluster = Cluster(folder, masters=2, options=outside, sentinel_options=outside, sentinel_count=1)
     try:
         cluster.start()
         form = ["cluster", "form", "--masters", 2,
@@ -157,7 +157,7 @@ def test_form_does_what_is_missing_and_clients_from_elsewhere_are_told_their_hos
 
 
 def test_replicas_are_placed_in_other_zones(folder):
-    group = Group(folder)
+    group = Group(folder, sentinel_count=1)
     try:
         for zone in "abcabc":
             group.add_node("--cluster-enabled", "yes", "--zone", zone)

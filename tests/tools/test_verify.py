@@ -23,7 +23,7 @@ def writing(masters):
     """Changes random keys, and some all the time. Each master refuses those of the others."""
     def write():
         clients, random = [Client(master) for master in masters], seeds.generator(1)
-        while not stop.wait(0.005):
+        while not stop.wait(0.02):
             commands = [["APPEND", f"key:{random.randrange(KEYS)}", "x"] for _ in range(20)]
             commands += [["INCR", "hot"], ["HINCRBY", "large", "n", 1], ["SET", random.random(), 1, "PX", 1100]]
             for client in clients:
