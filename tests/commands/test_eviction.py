@@ -34,13 +34,14 @@ def test_memory_stays_below_the_limit(node, policy):
     client = node.client()
     client.config_set("maxmemory-policy", policy)
     limit(client, 4 * MIB)
-    replies = fill(client, 60_000, **({"ex": 10_000} if policy.startswith("volatile") else {}))
+    # Fewer than 21,000 values of 200 bytes fit.
+    replies = fill(client, 36_000, **({"ex": 10_000} if policy.startswith("volatile") else {}))
     assert all(reply is True for reply in replies), next(reply for reply in replies if reply is not True)
     info = client.info()
     assert info["evicted_keys"] > 10_000
     # Under the limit more keys may go between two questions.
     client.config_set("maxmemory", 0)
-    harness.eventually(lambda: client.info("stats")["evicted_keys"] + client.dbsize() == 60_000, "all to be counted")
+    harness.eventually(lambda: client.info("stats")["evicted_keys"] + client.dbsize() == 36_000, "all to be counted")
     # What was allocated and not yet counted may lie above it, a little.
     assert info["used_memory"] < info["maxmemory"] + MIB
 
@@ -70,7 +71,7 @@ def test_keys_without_expiry_survive_a_volatile_policy(node):
     limit(client, 4 * MIB)
     fill(client, 40_000, "passing", ex=10_000)
     assert client.info("stats")["evicted_keys"] > 10_000
-    assert sum(client.exists(f"lasting:{number}") for number in range(5000)) == 5000
+    assert client.exists(*(f"lasting:{number}" for number in range(5000))) == 5000
 
 
 def test_the_next_to_expire_go_first(node):

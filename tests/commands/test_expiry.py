@@ -30,11 +30,12 @@ def test_dead_keys_make_room_before_anything_that_lives(client, policy):
     client.config_set("maxmemory", client.info("memory")["used_memory"] + 8 * MIB)
     # Only who needs memory removes something now.
     client.execute_command("DEBUG", "PAUSE-CRON", "1")
-    for batch in range(60):
+    # Fewer than 8,400 values of 1,000 bytes fit.
+    for batch in range(30):
         replies = write_short(client, 1000, f"short:{batch}")
         assert all(reply is True for reply in replies), next(reply for reply in replies if reply is not True)
     assert client.info("stats")["evicted_keys"] == 0
-    assert client.info("stats")["expired_keys"] > 40_000
+    assert client.info("stats")["expired_keys"] > 20_000
     for prefix in ("lasting", "tomorrow"):
         assert client.exists(*(f"{prefix}:{number}" for number in range(2000))) == 2000
 

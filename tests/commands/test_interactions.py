@@ -1,5 +1,6 @@
 """Commands where two features meet: logins and pipelines, MIGRATE and clients, logs and the tool that checks them."""
 
+import itertools
 import socket
 import time
 
@@ -10,12 +11,12 @@ from support.harness import HOST, eventually, run_binary
 from support.resp import Connection, Error, encode
 
 
-@pytest.mark.parametrize("login", [["AUTH"], ["HELLO", 2, "AUTH", "default"]])
-@pytest.mark.parametrize("password", ["secret", "wrong"])
-def test_a_login_lifts_the_limits_for_the_rest_of_its_pipeline(start_node, login, password):
-    connection = Connection(start_node("--requirepass", "secret").port)
-    connection.send_all([[*login, password], ["MSET", *"a1b2c3d4e5"]])
-    assert [isinstance(connection.read(), Error) for _ in range(2)] == [password == "wrong"] * 2
+def test_a_login_lifts_the_limits_for_the_rest_of_its_pipeline(start_node):
+    node = start_node("--requirepass", "secret")
+    for login, password in itertools.product([["AUTH"], ["HELLO", 2, "AUTH", "default"]], ["secret", "wrong"]):
+        connection = Connection(node.port)
+        connection.send_all([[*login, password], ["MSET", *"a1b2c3d4e5"]])
+        assert [isinstance(connection.read(), Error) for _ in range(2)] == [password == "wrong"] * 2, (login, password)
 
 
 def test_a_half_closed_slow_reader_costs_no_cpu_time(start_node):

@@ -55,9 +55,9 @@ def test_replicas_and_files_have_the_same_documents(start_node):
     assert master.call("PEXPIRETIME", "ends") == 33177117420000
 
 
-def test_documents_move_with_their_slots(cluster):
-    source = cluster.master_of("{a}")
-    target = other_master(cluster, source)
+def test_documents_move_with_their_slots(small_cluster):
+    source = small_cluster.master_of("{a}")
+    target = other_master(small_cluster, source)
     keys = [f"{{a}}{number}" for number in range(20)]
     for number, key in enumerate(keys):
         source.call("JSON.SET", key, "$", json.dumps({"n": number, "list": [1.5] * number * 1000}))
@@ -65,9 +65,9 @@ def test_documents_move_with_their_slots(cluster):
     slot = source.call("CLUSTER", "KEYSLOT", "{a}")
     move(source, target, slot, slot)
     has_ended(source)
-    eventually(lambda: cluster.master_of("{a}") is target, "everybody to know")
+    eventually(lambda: small_cluster.master_of("{a}") is target, "everybody to know")
     assert [target.call("JSON.GET", key) for key in keys] == texts
-    assert cluster.client().json().mget(keys[:3], "$.n") == [[0], [1], [2]]
+    assert small_cluster.client().json().mget(keys[:3], "$.n") == [[0], [1], [2]]
 
 
 @pytest.mark.parametrize("protocol", [2, 3])

@@ -4,7 +4,7 @@ import threading
 
 import pytest
 
-from support import harness
+from support import harness, small
 from support.command_table import DEBUG, Client
 from support.harness import HOST, eventually
 from support.resp import Error
@@ -73,9 +73,10 @@ def test_a_script_uses_undeclared_keys_that_have_not_moved_yet(masters):
     assert b"non local" in source.call("EVAL", CALL, 1, "b", "GET", "{b}absent")
 
 
-def test_a_replica_redirects_a_script_that_declares_writes(shared_cluster):
-    replica = next(node for node in shared_cluster.nodes if node.info("replication")["role"] == "slave")
-    assert Client(replica).call("EVAL", "#!lua\nreturn 1", 1, "b").startswith(b"MOVED")
+def test_a_replica_redirects_a_script_that_declares_writes(folder):
+    with small.running(small.cluster(folder, replicas=1)) as cluster:
+        replica = next(node for node in cluster.nodes if node.info("replication")["role"] == "slave")
+        assert Client(replica).call("EVAL", "#!lua\nreturn 1", 1, "b").startswith(b"MOVED")
 
 
 def test_a_script_waits_neither_for_a_stream_nor_for_a_frozen_clock(start_node):

@@ -8,7 +8,7 @@ import time
 import pytest
 import redis
 
-from support import seeds
+from support import seeds, small
 from support.harness import HOST, eventually
 from support.resp import Connection, Error, Status, Tagged
 
@@ -515,6 +515,13 @@ def test_a_cache_that_follows_invalidations_is_never_stale(start_node, mode):
         thread.join()
     assert not problems, problems
     eventually(lambda: node.info("stats")["tracking_total_keys"] == 0, "nobody to track any more")
+
+
+@pytest.fixture(scope="module")
+def shared_cluster(tmp_path_factory):
+    """With replicas, but with one sentinel: nothing fails over here."""
+    with small.running(small.cluster(tmp_path_factory.mktemp("cluster"), replicas=1)) as cluster:
+        yield cluster
 
 
 def test_clients_of_a_cluster_hear_each_other(shared_cluster):

@@ -9,6 +9,7 @@ import redis
 from cluster.test_reshard import other_master
 from cluster.test_slot_moves import has_ended, move
 from commands.test_vector import follow, same
+from support import small
 from support.harness import eventually
 from support.resp import Connection
 
@@ -178,13 +179,19 @@ def names(node, matcher="kind=raw"):
     return node.call("TS.QUERYINDEX", matcher)
 
 
+@pytest.fixture
+def replicated(folder):
+    with small.running(small.cluster(folder, replicas=1)) as cluster:
+        yield cluster
+
+
 @pytest.mark.filterwarnings("error::pytest.PytestUnhandledThreadExceptionWarning")
-def test_every_node_answers_for_the_cluster(cluster):
-    client = cluster.client()
+def test_every_node_answers_for_the_cluster(replicated):
+    client = replicated.client()
     keys = sorted(f"s{number}" for number in range(200))
     for number, key in enumerate(keys):
         client.execute_command("TS.ADD", key, number, number, "LABELS", "kind", "raw", "half", number % 2)
-    for node in cluster.nodes:
+    for node in replicated.nodes:
         # Replicas, too.
         assert names(node) == keys
         newest = node.call("TS.MGET", "FILTER", "kind=raw")
@@ -197,10 +204,10 @@ def test_every_node_answers_for_the_cluster(cluster):
         early = node.call("TS.MRANGE", 0, 3, "AGGREGATION", "max,count", 10, "EXCLUDEEMPTY", "FILTER", "half=1")
         assert early == [[keys[number], [], [[0, str(number), "1"]]] for number in (1, 3)]
     with pytest.raises(redis.ResponseError, match="cluster-wide"):
-        cluster.nodes[0].call("EVAL", "return redis.call('TS.QUERYINDEX', 'kind=raw')", 0)
+        replicated.nodes[0].call("EVAL", "return redis.call('TS.QUERYINDEX', 'kind=raw')", 0)
     # While slots move, nothing is told twice and nothing is missed.
-    source = cluster.master_of("{a}")
-    target = other_master(cluster, source)
+    source = replicated.master_of("{a}")
+    target = other_master(replicated, source)
     wrong, is_over = [], threading.Event()
 
     def watch(node):
@@ -215,7 +222,7 @@ def test_every_node_answers_for_the_cluster(cluster):
     for giver, taker in [(source, target), (target, source)]:
         move(giver, taker, 13_000, 16_000)
         has_ended(giver)
-        eventually(lambda: cluster.master_of("{a}") is taker, "everybody to know")
+        eventually(lambda: replicated.master_of("{a}") is taker, "everybody to know")
     is_over.set()
     for watcher in watchers:
         watcher.join()

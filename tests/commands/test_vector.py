@@ -12,14 +12,14 @@ DIMENSIONS = 12
 
 def fill(process, key, options=(), count=150, seed=1):
     """Adds elements, removes some, gives some attributes."""
-    numbers = random.Random(seed)
+    numbers, call = random.Random(seed), process.client().execute_command
     for n in range(count):
         vector = struct.pack(f"<{DIMENSIONS}f", *[numbers.gauss(0, 1) for _ in range(DIMENSIONS)])
-        process.call("VADD", key, "FP32", vector, f"e{n}", *options, "EF", 30)
+        call("VADD", key, "FP32", vector, f"e{n}", *options, "EF", 30)
         if n % 7 == 0:
-            process.call("VSETATTR", key, f"e{n}", '{"n": %d}' % n)
+            call("VSETATTR", key, f"e{n}", '{"n": %d}' % n)
         if n % 5 == 4:
-            assert process.call("VREM", key, f"e{n - 4}") == 1
+            assert call("VREM", key, f"e{n - 4}") == 1
 
 
 KINDS = {"plain": ("NOQUANT",), "codes": ("Q8", "M", "5"), "bits": ("BIN",)}
@@ -27,15 +27,12 @@ KINDS = {"plain": ("NOQUANT",), "codes": ("Q8", "M", "5"), "bits": ("BIN",)}
 
 def links(process, key):
     """The whole graph, each node's links in no order."""
-    graph = {}
-    for element in process.call("VRANGE", key, "-", "+"):
-        layers = process.call("VLINKS", key, element)
-        graph[element] = [sorted(layer) for layer in layers]
-    return graph
+    return graph_by(process, key, process.call("VRANGE", key, "-", "+"))
 
 
 def graph_by(process, key, elements):
-    return {element: [sorted(layer) for layer in process.call("VLINKS", key, element)] for element in elements}
+    call = process.client().execute_command
+    return {element: [sorted(layer) for layer in call("VLINKS", key, element)] for element in elements}
 
 
 def follow(replica, master):

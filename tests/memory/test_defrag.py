@@ -5,7 +5,7 @@ import pytest
 from cluster.test_reshard import other_master
 from cluster.test_slot_moves import migrations, move
 from memory.usage import DEFRAG, MIB, run_all, status_bytes, used
-from support import harness, values
+from support import harness, small, values
 from support.command_table import Client
 from support.harness import eventually
 
@@ -80,7 +80,7 @@ def defragment_again(nodes):
 
 
 def test_every_type_survives_beside_a_snapshot_and_a_slot_move(folder):
-    cluster = harness.Cluster(folder, replicas=0, options=("--enable-debug-command", "yes"))
+    cluster = small.cluster(folder, "--enable-debug-command", "yes")
     try:
         cluster.start().create()
         source = cluster.master_of(values.TAG)

@@ -103,13 +103,13 @@ def test_a_cluster_goes_on_in_its_folders_and_is_encrypted_in_place(stored: path
 
 
 @every_release
-def test_a_backup_is_restored(stored: pathlib.Path, cluster: harness.Cluster) -> None:
+def test_a_backup_is_restored(stored: pathlib.Path, small_cluster: harness.Cluster) -> None:
     slotward("check", "backup", stored / "backup")
-    slotward("restore", stored / "backup", "--cluster", cluster.nodes[0].address)
-    assert_same(cluster.nodes[0].port, stored, "keys")
+    slotward("restore", stored / "backup", "--cluster", small_cluster.nodes[0].address)
+    assert_same(small_cluster.nodes[0].port, stored, "keys")
     for command, reply in recorded_replies(stored, "shared"):
         if command[0] in ("FUNCTION", "FT.SEARCH"):
-            eventually(lambda: ask(cluster.nodes[0].port, command) == reply, f"{command} to give {reply!r}")
+            eventually(lambda: ask(small_cluster.nodes[0].port, command) == reply, f"{command} to give {reply!r}")
 
 
 @since_0_3

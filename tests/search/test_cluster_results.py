@@ -6,9 +6,17 @@ import time
 import pytest
 import redis
 
+from support import small
 from support.harness import eventually
 
 SIZE, PAGE = 120, 17
+
+
+@pytest.fixture(scope="module")
+def shared_cluster(tmp_path_factory):
+    """With replicas, but with one sentinel: nothing fails over here."""
+    with small.running(small.cluster(tmp_path_factory.mktemp("cluster"), replicas=1)) as cluster:
+        yield cluster
 
 
 @pytest.fixture(scope="module")

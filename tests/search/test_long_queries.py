@@ -18,15 +18,26 @@ SUMS = ["FT.AGGREGATE", "all", "*", *SLOWLY, "GROUPBY", "0", "REDUCE", "COUNT", 
 WHOLE = [1, ["count", str(DOCUMENTS), "sum", str(sum(range(DOCUMENTS)))]]
 
 
-@pytest.fixture
-def node(start_node: Callable[..., Process]) -> Process:
-    node = start_node("--enable-debug-command", "yes")
+def filled(node: Process) -> Process:
     node.call("FT.CREATE", "all", "SCHEMA", "n", "NUMERIC", "t", "TEXT")
     fill = "for n = 0, ARGV[1] - 1 do redis.call('HSET', 'doc:' .. n, 'n', n, 't', 'red sea', 'outside', n + 1) end"
     # Indexing has a low priority, so it is slow on a busy machine.
     node.call("EVAL", fill, "0", str(DOCUMENTS), socket_timeout=200)
-    eventually(lambda: node.call("FT.SEARCH", "all", "@n:[0 0]", "NOCONTENT") == [1, "doc:0"], "the index", 200)
+    # In a transaction, so that it starts no query thread, which would stay for a minute.
+    transaction, query = node.client(socket_timeout=200).pipeline(), ("FT.SEARCH", "all", "@n:[0 0]", "NOCONTENT")
+    eventually(lambda: transaction.execute_command(*query).execute() == [[1, "doc:0"]], "the index", 200)
     return node
+
+
+@pytest.fixture
+def own_node(start_node: Callable[..., Process]) -> Process:
+    return filled(start_node("--enable-debug-command", "yes"))
+
+
+@pytest.fixture(scope="module")
+def node(shared_node: Process) -> Process:
+    """For tests that leave the documents and the settings as they were."""
+    return filled(shared_node)
 
 
 def query_threads(node: Process) -> int:
@@ -35,9 +46,9 @@ def query_threads(node: Process) -> int:
 
 
 @pytest.mark.skipif(len(os.sched_getaffinity(0)) == 1, reason="one processor has no query threads")
-def test_only_long_queries_outside_transactions_leave_their_worker(node: Process) -> None:
-    # On a slow machine the fixture's query counts as long. Its thread exits after a minute without work.
-    eventually(lambda: query_threads(node) == 0, "no query thread", 120)
+def test_only_long_queries_outside_transactions_leave_their_worker(own_node: Process) -> None:
+    node = own_node
+    assert query_threads(node) == 0
     transaction = node.client().pipeline()
     assert transaction.execute_command(*SUMS, "TIMEOUT", "0").execute() == [WHOLE]
     assert query_threads(node) == 0
@@ -45,7 +56,9 @@ def test_only_long_queries_outside_transactions_leave_their_worker(node: Process
     assert query_threads(node) == 1
 
 
-def test_long_queries_see_each_document_once_while_it_changes(node: Process) -> None:
+def test_long_queries_see_each_document_once_while_it_changes(own_node: Process) -> None:
+    node = own_node
+
     def ask(_: int) -> list[object]:
         client = node.client()
         phrase = client.execute_command("FT.SEARCH", "all", '"red sea"', "LIMIT", "0", "0", "TIMEOUT", "0")
@@ -69,8 +82,11 @@ def test_a_query_ends_at_its_time(node: Process) -> None:
     counts = (counted(2**power) for power in range(12))
     assert 0 < next(filter(None, counts), 0) < DOCUMENTS
     node.call("CONFIG", "SET", "search-on-timeout", "fail")
-    with pytest.raises(redis.ResponseError, match="Timeout limit was reached"):
-        node.call(*SUMS, "TIMEOUT", "1")
+    try:
+        with pytest.raises(redis.ResponseError, match="Timeout limit was reached"):
+            node.call(*SUMS, "TIMEOUT", "1")
+    finally:
+        node.call("CONFIG", "SET", "search-on-timeout", "return")
 
 
 def test_a_cursor_loses_no_row_when_its_time_runs_out(node: Process) -> None:
@@ -86,15 +102,19 @@ def test_a_cursor_loses_no_row_when_its_time_runs_out(node: Process) -> None:
 
 def test_an_error_late_in_a_query_reaches_its_client(node: Process) -> None:
     node.call("HSET", "doc:last", "t", "no number")
-    with pytest.raises(redis.ResponseError, match="has no value"):
-        node.call("FT.AGGREGATE", "all", "*", "APPLY", "@n + 1", "AS", "more", "GROUPBY", "0", "TIMEOUT", "0")
+    try:
+        with pytest.raises(redis.ResponseError, match="has no value"):
+            node.call("FT.AGGREGATE", "all", "*", "APPLY", "@n + 1", "AS", "more", "GROUPBY", "0", "TIMEOUT", "0")
+    finally:
+        node.call("DEL", "doc:last")
 
 
 LOADED = ["FT.AGGREGATE", "all", "*", "LOAD", "2", "@n", "@outside", "FILTER", "@outside == @n + 1", "GROUPBY", "0",
           "REDUCE", "COUNT", "0", "AS", "count", "TIMEOUT", "0"]
 
 
-def test_rows_keep_their_values_when_documents_between_them_are_gone(node: Process) -> None:
+def test_rows_keep_their_values_when_documents_between_them_are_gone(own_node: Process) -> None:
+    node = own_node
     node.call("DEBUG", "SET-ACTIVE-EXPIRE", "0")
     node.call("EVAL", "for n = 0, ARGV[1] - 1, 10 do redis.call('PEXPIRE', 'doc:' .. n, 300) end", "0", str(DOCUMENTS))
     # The index has them while they live. Only a look at the documents shows later that they are gone.

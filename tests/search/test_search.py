@@ -15,6 +15,7 @@ import redis
 from cluster.test_reshard import other_master
 from cluster.test_slot_moves import has_ended, move
 from commands.test_vector import follow
+from support import small
 from support.harness import Cluster, Process, eventually
 
 SCHEMA = ["SCHEMA", "title", "TEXT", "SORTABLE", "tag", "TAG", "price", "NUMERIC", "SORTABLE"]
@@ -222,17 +223,23 @@ def test_definitions_are_in_files_and_on_replicas(start_node):
     assert master.call("FT._LIST") == []
 
 
-def test_every_node_answers_for_the_cluster(cluster):
+@pytest.fixture
+def replicated(folder):
+    with small.running(small.cluster(folder, replicas=1)) as cluster:
+        yield cluster
+
+
+def test_every_node_answers_for_the_cluster(replicated):
     """Definitions are the same everywhere, and each slot counts once, also while it moves."""
-    source = cluster.master_of("{a}")
-    target = other_master(cluster, source)
+    source = replicated.master_of("{a}")
+    target = other_master(replicated, source)
     source.call("FT.CREATE", "books", "PREFIX", "1", "book:", *SCHEMA)
-    client = cluster.client()
+    client = replicated.client()
     for number in range(200):
         client.hset(f"book:{number}", mapping={"title": f"red {number}", "tag": "ab"[number % 2], "price": number})
     keys = sorted(f"book:{number}" for number in range(200))
     groups = [2, ["tag", "a", "n", "100", "p", "99"], ["tag", "b", "n", "100", "p", "100"]]
-    for node in cluster.nodes:
+    for node in replicated.nodes:
         # Replicas, too.
         assert found(node, "red") == keys
         page = node.call("FT.SEARCH", "books", "*", "SORTBY", "price", "DESC", "LIMIT", "50", "3",
@@ -258,7 +265,7 @@ def test_every_node_answers_for_the_cluster(cluster):
             for giver, taker in [(source, target), (target, source)]:
                 move(giver, taker, 13_000, 16_000)
                 has_ended(giver)
-                eventually(lambda taker=taker: cluster.master_of("{a}") is taker, "everybody to know")
+                eventually(lambda taker=taker: replicated.master_of("{a}") is taker, "everybody to know")
         finally:
             is_over.set()
     for watcher in watchers:
@@ -267,8 +274,9 @@ def test_every_node_answers_for_the_cluster(cluster):
     source.call("FLUSHALL")
     assert source.call("FT._LIST") == ["books"], "the definitions are the cluster's"
     target.call("FT.DROPINDEX", "library", "DD")
-    assert [node.call("FT._LIST") for node in cluster.nodes] == [[]] * 6
-    eventually(lambda: sum(node.call("DBSIZE") for node in cluster.nodes) == 0, "the documents to go from the replicas")
+    assert [node.call("FT._LIST") for node in replicated.nodes] == [[]] * 6
+    eventually(lambda: sum(node.call("DBSIZE") for node in replicated.nodes) == 0,
+               "the documents to go from the replicas")
 
 
 def test_an_index_or_a_function_is_on_all_nodes_when_the_reply_comes(cluster: Cluster) -> None:
@@ -290,11 +298,11 @@ def test_an_index_or_a_function_is_on_all_nodes_when_the_reply_comes(cluster: Cl
     eventually(lambda: len(frozen.call("FT._LIST")) == 39, "the node to catch up")
 
 
-def test_masters_group_their_own_documents(cluster: Cluster) -> None:
+def test_masters_group_their_own_documents(small_cluster: Cluster) -> None:
     """Only groups travel, and an error of one master is the answer."""
-    asked = cluster.master_of("{a}")
+    asked = small_cluster.master_of("{a}")
     asked.call("FT.CREATE", "books", "SKIPINITIALSCAN", "PREFIX", "1", "book:", *SCHEMA)
-    pipe = cluster.client().pipeline()
+    pipe = small_cluster.client().pipeline()
     for number in range(3000):
         pipe.hset(f"book:{number}", mapping={"tag": "ab"[number % 2] * 100, "price": number})
     pipe.execute()
@@ -303,7 +311,7 @@ def test_masters_group_their_own_documents(cluster: Cluster) -> None:
               "SORTBY", "1", "@tag"]
     wanted = [2, ["tag", "a" * 100, "n", "1500"], ["tag", "b" * 100, "n", "1500"]]
     eventually(lambda: asked.call(*groups) == wanted, "all documents to be indexed again")
-    other = other_master(cluster, asked)
+    other = other_master(small_cluster, asked)
 
     def sent() -> int:
         return other.info("stats")["total_net_output_bytes"]
@@ -313,7 +321,7 @@ def test_masters_group_their_own_documents(cluster: Cluster) -> None:
     assert sent() - before < 30_000, "a thousand rows have 100,000 bytes"
     page = asked.call("FT.AGGREGATE", "books", "*", "LOAD", "*", "SORTBY", "2", "@price", "DESC", "LIMIT", "1", "2")
     assert [page[0], *(row[row.index("price") + 1] for row in page[1:])] == [3000, "2998", "2997"]
-    key = next(key for key in (f"book:{number}" for number in range(50)) if cluster.master_of(key) is other)
+    key = next(key for key in (f"book:{number}" for number in range(50)) if small_cluster.master_of(key) is other)
     other.call("HSET", key, "shelf", "top")
     with pytest.raises(redis.ResponseError, match=r"numer|number"):
         asked.call("FT.AGGREGATE", "books", "@shelf:{top}", "APPLY", "@shelf + 1", "AS", "x")
@@ -476,9 +484,9 @@ def test_words_and_a_vector_give_one_order(node: Process) -> None:
     assert node.call("FT.CURSOR", "READ", "shop", cursors[3])[0] == [1, ["__key", "item:0", "__score", "1"]]
 
 
-def test_every_node_answers_a_hybrid_query_for_the_cluster(cluster: Cluster) -> None:
-    fill_shop(cluster.master_of("{a}"), cluster.client())
-    for node in cluster.nodes:
+def test_every_node_answers_a_hybrid_query_for_the_cluster(replicated: Cluster) -> None:
+    fill_shop(replicated.master_of("{a}"), replicated.client())
+    for node in replicated.nodes:
         check_hybrid(node)
         assert node.call("FT.SEARCH", "shop", "red", "SCORER", "DISMAX", "WITHSCORES", "EXPLAINSCORE", "NOCONTENT",
                          "VERBATIM", "LIMIT", "0", "1")[2] == ["30", "DISMAX 30.00 = Weight 1.00 * Frequency 30"]

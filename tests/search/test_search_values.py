@@ -9,6 +9,7 @@ import pytest
 import redis
 
 from commands.test_vector import follow
+from support import small
 from support.harness import Cluster, Process, eventually
 from support.resp import Connection
 
@@ -75,15 +76,6 @@ def test_expanded_values_have_the_types_of_resp3(node: Process) -> None:
     node.call("FT.CREATE", "items", *ITEMS)
     fill_items(node.client())
     check_expanded(node)
-
-
-def test_a_cluster_shows_values_as_one_node_does(shared_cluster: Cluster) -> None:
-    first = shared_cluster.nodes[0]
-    client = redis.RedisCluster("127.0.0.1", first.port)
-    client.execute_command("FT.CREATE", "items", *ITEMS, target_nodes=client.get_primaries()[0])
-    fill_items(client)
-    check_steps_over_paths(first)
-    check_expanded(first)
 
 
 @pytest.mark.parametrize("algorithm", ["FLAT 6", "HNSW 8 EF_RUNTIME 600"])
@@ -200,12 +192,14 @@ def warnings(process: Process, *command: str) -> list[str]:
 
 def fill_words(master: Process, client: Any) -> None:
     master.call("FT.CREATE", "words", "SCHEMA", "t", "TEXT", "n", "NUMERIC", "g", "TAG")
+    pipe = client.pipeline(transaction=False)
     for number in range(900):
-        client.hset(f"w:{number}", mapping={"t": f"word{number} {'red' if number % 3 else 'blue'}", "n": number,
-                                            "g": f"g{number % 2}"})
-    client.hset("w:rare", "t", "zebra")
+        pipe.hset(f"w:{number}", mapping={"t": f"word{number} {'red' if number % 3 else 'blue'}", "n": number,
+                                          "g": f"g{number % 2}"})
+    pipe.hset("w:rare", "t", "zebra")
     for number in range(10):
-        client.hset(f"w:unfit:{number}", "n", "much")
+        pipe.hset(f"w:unfit:{number}", "n", "much")
+    pipe.execute()
 
 
 def check_a_pattern_that_is_cut_warns(process: Process) -> None:
@@ -263,6 +257,22 @@ def check_whole_answers(process: Process, masters: int) -> None:
 def test_warnings_figures_spelling_and_profiles(node: Process) -> None:
     fill_words(node, node.client())
     check_whole_answers(node, masters=1)
+
+
+@pytest.fixture(scope="module")
+def shared_cluster(tmp_path_factory):
+    """With replicas, but with one sentinel: nothing fails over here."""
+    with small.running(small.cluster(tmp_path_factory.mktemp("cluster"), replicas=1)) as cluster:
+        yield cluster
+
+
+def test_a_cluster_shows_values_as_one_node_does(shared_cluster: Cluster) -> None:
+    first = shared_cluster.nodes[0]
+    client = redis.RedisCluster("127.0.0.1", first.port)
+    client.execute_command("FT.CREATE", "items", *ITEMS, target_nodes=client.get_primaries()[0])
+    fill_items(client)
+    check_steps_over_paths(first)
+    check_expanded(first)
 
 
 def test_every_node_of_a_cluster_tells_them_of_all_masters(shared_cluster: Cluster) -> None:

@@ -154,7 +154,7 @@ def test_a_replica_takes_over_from_a_broken_tier(folder, fault):
 
 
 def test_a_slot_move_that_does_not_fit_in_the_targets_tier_is_cancelled(folder):
-    with proxy.running(harness.Cluster(folder, masters=2, replicas=0, options=tiered())) as cluster:
+    with proxy.running(harness.Cluster(folder, masters=2, replicas=0, options=tiered(), sentinel_count=1)) as cluster:
         source, target = cluster.master_of("{b}"), cluster.master_of("{a}")
         target.call("CONFIG", "SET", "tier-size", "32mb")
         assert tier.write(Client(source), range(1000), 100_000, b"{b}") == []

@@ -111,7 +111,7 @@ def test_a_region_follows_but_cannot_be_active(folder):
 
 
 def test_the_tools_take_a_working_tier_for_healthy(folder):
-    group = harness.PlainGroup(folder, nodes=2, options=tiered())
+    group = harness.PlainGroup(folder, nodes=2, options=tiered(), sentinel_count=1)
     try:
         master, _ = pair(group.start())
         tier.fill(master, 8000)

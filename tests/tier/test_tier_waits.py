@@ -37,8 +37,8 @@ def test_a_read_delays_only_its_client(start_faulty):
 
 def test_a_read_delays_no_other_client_of_a_proxy_port_or_replica(folder):
     options = tiered(24, "--io-threads", 1, "--disk-timeout-ms", 0)
-    group = harness.PlainGroup(folder, nodes=2, options=options)
-    cluster = harness.Cluster(folder, masters=2, replicas=0, options=options)
+    group = harness.PlainGroup(folder, nodes=2, options=options, sentinel_count=1)
+    cluster = harness.Cluster(folder, masters=2, replicas=0, options=options, sentinel_count=1)
     disks = {node: Disk(node, only_file=FILE) for node in group.nodes + cluster.nodes}
     with proxy.running(cluster):
         owner, entry = cluster.master_of("{b}"), cluster.master_of("{a}")
