@@ -87,11 +87,12 @@ def test_what_is_served_of_a_cluster_with_a_hole(folder, start_node):
         theirs.kill()
 
 
-def test_host_names_spread_and_stand_in_redirections(shared_cluster):
-    nodes = shared_cluster.nodes
+def test_host_names_spread_and_stand_in_redirections(start):
+    cluster = start(masters=2, sentinels=1)
+    nodes = cluster.nodes
     for number, node in enumerate(nodes):
         assert node.call("CONFIG", "SET", "cluster-announce-hostname", f"n{number}.example")
-    owner = shared_cluster.master_of("foo")
+    owner = cluster.master_of("foo")
     other = next(node for node in nodes if node is not owner)
 
     def all_know():
@@ -112,7 +113,8 @@ def test_host_names_spread_and_stand_in_redirections(shared_cluster):
             node.call("CONFIG", "SET", "cluster-announce-hostname", "", "cluster-preferred-endpoint-type", "ip")
 
 
-def test_a_master_that_loses_its_replicas_gets_one(cluster):
+def test_a_master_that_loses_its_replicas_gets_one(start):
+    cluster = start(masters=2, sentinels=1)
     owners = list(cluster.owners().values())
     topology = cluster.topology()
     follows = {entry["port"]: topology[entry["master"]]["port"]

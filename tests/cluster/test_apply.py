@@ -40,12 +40,21 @@ def converge(nodes, masters, *options):
     assert cli(nodes[0], (f"GET {key}" for key in KEYS)) == list(KEYS.values())
 
 
-@pytest.fixture
-def nodes(folder):
-    group = harness.Cluster(folder, options=("--appendonly", "yes")).start()
+def unassigned_nodes(folder, count):
+    group = harness.Cluster(folder, count, replicas=0, options=("--appendonly", "yes"), sentinel_count=1).start()
     yield group.nodes
     group.kill()
     harness.assert_no_panic(group.nodes + group.sentinels)
+
+
+@pytest.fixture
+def nodes(folder):
+    yield from unassigned_nodes(folder, 6)
+
+
+@pytest.fixture
+def two_nodes(folder):
+    yield from unassigned_nodes(folder, 2)
 
 
 def test_interrupted_changes_converge(nodes):
@@ -99,9 +108,9 @@ def test_embedded_sentinels(start_node):
     converge(nodes[2:], 2)
 
 
-def test_a_key_by_key_migration_to_a_surplus_node_is_not_lost(nodes):
-    form(nodes[:2], 2)
-    source, target = nodes[:2]
+def test_a_key_by_key_migration_to_a_surplus_node_is_not_lost(two_nodes):
+    form(two_nodes, 2)
+    source, target = two_nodes
     source.call("MSET", "{hello}a", 1, "{hello}b", 2)
     target.call("CLUSTER", "SETSLOT", 866, "IMPORTING", source.call("CLUSTER", "MYID"))
     source.call("CLUSTER", "SETSLOT", 866, "MIGRATING", target.call("CLUSTER", "MYID"))
@@ -110,12 +119,13 @@ def test_a_key_by_key_migration_to_a_surplus_node_is_not_lost(nodes):
     assert cli(source, ["GET {hello}a", "GET {hello}b"]) == ["1", "2"]
 
 
-def test_a_scale_in_that_exceeds_maxmemory_is_refused(nodes):
-    form(nodes[:2], 2)
-    nodes[1].call("SET", "a", "x" * (30 << 20))
-    nodes[0].call("CONFIG", "SET", "maxmemory", "20mb")
-    assert "its maxmemory is 20 MiB" in run(*command(nodes[:1], "--masters", 1), status=1)
-    assert [shard["slots_count"] for shard in report(nodes[0])["shards"]] == [8192, 8192]
+def test_a_scale_in_that_exceeds_maxmemory_is_refused(two_nodes):
+    form(two_nodes, 2)
+    first, second = two_nodes
+    second.call("SET", "a", "x" * (30 << 20))
+    first.call("CONFIG", "SET", "maxmemory", "20mb")
+    assert "its maxmemory is 20 MiB" in run(*command([first], "--masters", 1), status=1)
+    assert [shard["slots_count"] for shard in report(first)["shards"]] == [8192, 8192]
 
 
 def test_a_group_shrinks_and_replaces_a_lost_directory(plain_group):

@@ -17,6 +17,182 @@ def first(cluster):
     return next(node for node in cluster.nodes if node.alive())
 
 
+class Writers:
+    """One writer per shard, against its own master, finding the new one when it dies."""
+
+    def __init__(self, cluster):
+        self.cluster = cluster
+        self.client = cluster.client(socket_timeout=5)
+        self.tags = {}
+        rng = random.Random(1)
+        while len(self.tags) < 3:
+            tag = f"w{rng.randrange(10**6)}"
+            self.tags.setdefault(cluster.master_of(tag).port, tag)
+        self.acknowledged = {port: 0 for port in self.tags}
+        self.errors = {port: [] for port in self.tags}
+        self.stopping = threading.Event()
+        self.threads = [threading.Thread(target=self._write, args=item) for item in self.tags.items()]
+
+    def _write(self, port, tag):
+        mine = self.cluster.client(socket_timeout=5)
+        number = 0
+        while not self.stopping.wait(0.003):
+            try:
+                if mine.set(f"{{{tag}}}:{number % 1000}", number):
+                    self.acknowledged[port] = number
+                    number += 1
+            except (redis.RedisError, OSError) as error:
+                self.errors[port].append(repr(error))
+
+    def __enter__(self):
+        for thread in self.threads:
+            thread.start()
+        return self
+
+    def __exit__(self, *_):
+        self.stopping.set()
+        for thread in self.threads:
+            thread.join()
+
+
+def test_a_killed_master_is_replaced_and_comes_back_as_replica(cluster):
+    with Writers(cluster) as writers:
+        eventually(lambda: all(count > 100 for count in writers.acknowledged.values()), "some writes")
+        victim = cluster.node_at(next(iter(writers.tags)))
+        before = dict(writers.acknowledged)
+        victim.kill()
+        eventually(lambda: all(writers.acknowledged[port] > before[port] + 200 for port in before),
+                   "every shard to take writes again")
+        victim.start(wait=False)
+        cluster.wait_healthy()
+    healthy = [port for port in writers.tags if port != victim.port]
+    assert not any(writers.errors[port] for port in healthy), "healthy shards refuse nothing"
+    assert victim.info("replication")["role"] == "slave"
+    master = cluster.node_at(victim.info("replication")["master_port"])
+    eventually(lambda: master.call("DBSIZE") == victim.call("DBSIZE"), "it to catch up")
+    check = redis_cli("--cluster", "check", f"{HOST}:{first(cluster).port}")
+    assert "[OK] All 16384 slots covered." in check
+
+
+def test_a_master_that_comes_back_empty_at_once_is_not_followed(start):
+    cluster = start(masters=2)
+    victim = cluster.master_of("precious")
+    victim.call("SET", "precious", "data")
+    victim.wait_replicated(1)
+    victim.kill()
+    victim.start(wait=False)
+    cluster.wait_healthy()
+    owner = cluster.master_of("precious")
+    assert owner.call("GET", "precious") == "data"
+    assert owner is not victim
+
+
+def test_who_asks_a_replica_as_it_comes_back_gets_an_answer(start):
+    cluster = start(masters=1, sentinels=1)
+    cluster.wait_healthy()
+    replica = next(node for node in cluster.nodes if node.info("replication")["role"] == "slave")
+    replica.stop()
+    replica.start()
+    connection = Connection(replica.port)
+    until = time.monotonic() + 1
+    while time.monotonic() < until:
+        assert connection.call("DBSIZE") >= 0
+
+
+def test_manual_failover(start):
+    cluster = start(masters=2)
+    before = cluster.owners()
+    replica = next(node for node in cluster.nodes if node.info("replication")["role"] == "slave")
+    replica.call("CLUSTER", "FAILOVER")
+    eventually(lambda: replica.info("replication")["role"] == "master", "the replica to take over")
+    cluster.wait_healthy()
+    after = cluster.owners()
+    assert set(before) == set(after) and before != after
+    replica = next(node for node in cluster.nodes if node.info("replication")["role"] == "slave")
+    replica.call("CLUSTER", "FAILOVER", "FORCE")
+    eventually(lambda: replica.info("replication")["role"] == "master", "the replica to take over")
+    cluster.wait_healthy()
+
+
+def test_scripts_wait_while_the_master_changes(start):
+    """As other commands do: nobody is refused, whenever he comes."""
+    cluster = start(masters=2)
+    master = cluster.master_of("counted")
+    def follows(node):
+        return node.info("replication").get("master_port") == master.port
+    replica = next(node for node in cluster.nodes if follows(node))
+    connections = [Connection(master.port) for _ in range(500)]
+    script = ["EVAL", "return redis.call('INCR', KEYS[1])", 1, "counted"]
+    answers, moved = [connections[0].call(*script)], []
+    end = time.monotonic() + DEADLINE_S
+    with concurrent.futures.ThreadPoolExecutor() as pool:
+        order = pool.submit(replica.call, "CLUSTER", "FAILOVER")
+        # Scripts keep arriving until the handover has ended, however late it starts.
+        while not moved and time.monotonic() < end:
+            for connection in connections:
+                connection.send(encode(script))
+                time.sleep(0.0002)
+            answers += [connection.read() for connection in connections]
+            moved = [answer for answer in answers if isinstance(answer, Error)]
+    order.result()
+    assert all(answer.startswith(b"MOVED") for answer in moved), moved
+    assert 0 < len(moved) < len(answers)
+    count = int(cluster.client().get("counted"))
+    assert count == len(answers) - len(moved)
+
+
+def test_everything_killed_keeps_the_topology(start):
+    cluster = start(masters=2)
+    before = cluster.owners()
+    ids = set(cluster.topology())
+    cluster.kill()
+    cluster.start()
+    cluster.wait_healthy()
+    assert set(cluster.owners()) == set(before), "the same slot ranges"
+    assert set(cluster.topology()) == ids, "the same nodes"
+    client = cluster.client()
+    assert client.set("alive", "yes")
+
+
+@pytest.mark.real_timing
+def test_all_sentinels_killed_and_back(cluster):
+    client = cluster.client()
+    for sentinel in cluster.sentinels:
+        sentinel.kill()
+    end = time.monotonic() + 3
+    number = 0
+    while time.monotonic() < end:
+        number += 1
+        assert client.set(f"k{number % 300}", number)
+    for sentinel in cluster.sentinels:
+        sentinel.start(wait=False)
+    cluster.wait_healthy()
+    victim = cluster.master_of("after")
+    victim.kill()
+    eventually(lambda: cluster.client().set("after", "1"), "failover to work again")
+
+
+@pytest.mark.parametrize("victim", ["master"])
+def test_ioredis_cluster_survives_a_failover(cluster, victim):
+    need("node")
+    script = ROOT / "tests/support/node/cluster.js"
+    ports = [str(node.port) for node in cluster.nodes]
+    done = subprocess.Popen(["node", str(script), *ports], stdin=subprocess.PIPE,
+                            stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
+    try:
+        line = done.stdout.readline()
+        assert line.startswith("ready "), line + done.stderr.read()
+        cluster.node_at(cluster.master_of("io:0").port).kill()
+        done.stdin.write("killed\n")
+        done.stdin.flush()
+        out, err = done.communicate(timeout=120)
+    finally:
+        done.kill()
+    assert done.returncode == 0, out + err
+    assert "survived" in out, out + err
+
+
+# The tests of the shared cluster come last, so that its nine processes do not run beside the other clusters.
 def test_redis_cli_creates_checks_and_uses_it(shared_cluster):
     port = shared_cluster.nodes[0].port
     check = redis_cli("--cluster", "check", f"{HOST}:{port}")
@@ -146,176 +322,6 @@ def test_redis_py_cluster_works(shared_cluster):
     assert client.get("count:3") == "10"
     assert client.mset_nonatomic({"x": "1", "y": "2", "z": "3"})
     assert client.dbsize(target_nodes=redis.RedisCluster.PRIMARIES) > 200
-
-
-class Writers:
-    """One writer per shard, against its own master, finding the new one when it dies."""
-
-    def __init__(self, cluster):
-        self.cluster = cluster
-        self.client = cluster.client(socket_timeout=5)
-        self.tags = {}
-        rng = random.Random(1)
-        while len(self.tags) < 3:
-            tag = f"w{rng.randrange(10**6)}"
-            self.tags.setdefault(cluster.master_of(tag).port, tag)
-        self.acknowledged = {port: 0 for port in self.tags}
-        self.errors = {port: [] for port in self.tags}
-        self.stopping = threading.Event()
-        self.threads = [threading.Thread(target=self._write, args=item) for item in self.tags.items()]
-
-    def _write(self, port, tag):
-        mine = self.cluster.client(socket_timeout=5)
-        number = 0
-        while not self.stopping.is_set():
-            try:
-                if mine.set(f"{{{tag}}}:{number % 1000}", number):
-                    self.acknowledged[port] = number
-                    number += 1
-            except (redis.RedisError, OSError) as error:
-                self.errors[port].append(repr(error))
-
-    def __enter__(self):
-        for thread in self.threads:
-            thread.start()
-        return self
-
-    def __exit__(self, *_):
-        self.stopping.set()
-        for thread in self.threads:
-            thread.join()
-
-
-def test_a_killed_master_is_replaced_and_comes_back_as_replica(cluster):
-    with Writers(cluster) as writers:
-        eventually(lambda: all(count > 100 for count in writers.acknowledged.values()), "some writes")
-        victim = cluster.node_at(next(iter(writers.tags)))
-        before = dict(writers.acknowledged)
-        victim.kill()
-        eventually(lambda: all(writers.acknowledged[port] > before[port] + 200 for port in before),
-                   "every shard to take writes again")
-        victim.start(wait=False)
-        cluster.wait_healthy()
-    healthy = [port for port in writers.tags if port != victim.port]
-    assert not any(writers.errors[port] for port in healthy), "healthy shards refuse nothing"
-    assert victim.info("replication")["role"] == "slave"
-    master = cluster.node_at(victim.info("replication")["master_port"])
-    eventually(lambda: master.call("DBSIZE") == victim.call("DBSIZE"), "it to catch up")
-    check = redis_cli("--cluster", "check", f"{HOST}:{first(cluster).port}")
-    assert "[OK] All 16384 slots covered." in check
-
-
-def test_a_master_that_comes_back_empty_at_once_is_not_followed(cluster):
-    victim = cluster.master_of("precious")
-    victim.call("SET", "precious", "data")
-    victim.wait_replicated(1)
-    victim.kill()
-    victim.start(wait=False)
-    cluster.wait_healthy()
-    owner = cluster.master_of("precious")
-    assert owner.call("GET", "precious") == "data"
-    assert owner is not victim
-
-
-def test_who_asks_a_replica_as_it_comes_back_gets_an_answer(cluster):
-    cluster.wait_healthy()
-    replica = next(node for node in cluster.nodes if node.info("replication")["role"] == "slave")
-    replica.stop()
-    replica.start()
-    connection = Connection(replica.port)
-    until = time.monotonic() + 1
-    while time.monotonic() < until:
-        assert connection.call("DBSIZE") >= 0
-
-
-def test_manual_failover(cluster):
-    before = cluster.owners()
-    replica = next(node for node in cluster.nodes if node.info("replication")["role"] == "slave")
-    replica.call("CLUSTER", "FAILOVER")
-    eventually(lambda: replica.info("replication")["role"] == "master", "the replica to take over")
-    cluster.wait_healthy()
-    after = cluster.owners()
-    assert set(before) == set(after) and before != after
-    replica = next(node for node in cluster.nodes if node.info("replication")["role"] == "slave")
-    replica.call("CLUSTER", "FAILOVER", "FORCE")
-    eventually(lambda: replica.info("replication")["role"] == "master", "the replica to take over")
-    cluster.wait_healthy()
-
-
-def test_scripts_wait_while_the_master_changes(cluster):
-    """As other commands do: nobody is refused, whenever he comes."""
-    master = cluster.master_of("counted")
-    def follows(node):
-        return node.info("replication").get("master_port") == master.port
-    replica = next(node for node in cluster.nodes if follows(node))
-    connections = [Connection(master.port) for _ in range(500)]
-    script = ["EVAL", "return redis.call('INCR', KEYS[1])", 1, "counted"]
-    answers, moved = [connections[0].call(*script)], []
-    end = time.monotonic() + DEADLINE_S
-    with concurrent.futures.ThreadPoolExecutor() as pool:
-        order = pool.submit(replica.call, "CLUSTER", "FAILOVER")
-        # Scripts keep arriving until the handover has ended, however late it starts.
-        while not moved and time.monotonic() < end:
-            for connection in connections:
-                connection.send(encode(script))
-                time.sleep(0.0002)
-            answers += [connection.read() for connection in connections]
-            moved = [answer for answer in answers if isinstance(answer, Error)]
-    order.result()
-    assert all(answer.startswith(b"MOVED") for answer in moved), moved
-    assert 0 < len(moved) < len(answers)
-    count = int(cluster.client().get("counted"))
-    assert count == len(answers) - len(moved)
-
-
-def test_everything_killed_keeps_the_topology(cluster):
-    before = cluster.owners()
-    ids = set(cluster.topology())
-    cluster.kill()
-    cluster.start()
-    cluster.wait_healthy()
-    assert set(cluster.owners()) == set(before), "the same slot ranges"
-    assert set(cluster.topology()) == ids, "the same nodes"
-    client = cluster.client()
-    assert client.set("alive", "yes")
-
-
-@pytest.mark.real_timing
-def test_all_sentinels_killed_and_back(cluster):
-    client = cluster.client()
-    for sentinel in cluster.sentinels:
-        sentinel.kill()
-    end = time.monotonic() + 3
-    number = 0
-    while time.monotonic() < end:
-        number += 1
-        assert client.set(f"k{number % 300}", number)
-    for sentinel in cluster.sentinels:
-        sentinel.start(wait=False)
-    cluster.wait_healthy()
-    victim = cluster.master_of("after")
-    victim.kill()
-    eventually(lambda: cluster.client().set("after", "1"), "failover to work again")
-
-
-@pytest.mark.parametrize("victim", ["master"])
-def test_ioredis_cluster_survives_a_failover(cluster, victim):
-    need("node")
-    script = ROOT / "tests/support/node/cluster.js"
-    ports = [str(node.port) for node in cluster.nodes]
-    done = subprocess.Popen(["node", str(script), *ports], stdin=subprocess.PIPE,
-                            stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
-    try:
-        line = done.stdout.readline()
-        assert line.startswith("ready "), line + done.stderr.read()
-        cluster.node_at(cluster.master_of("io:0").port).kill()
-        done.stdin.write("killed\n")
-        done.stdin.flush()
-        out, err = done.communicate(timeout=120)
-    finally:
-        done.kill()
-    assert done.returncode == 0, out + err
-    assert "survived" in out, out + err
 
 
 def test_clusterscan_walks_through_all_shards(shared_cluster):

@@ -39,8 +39,8 @@ def reshard(cluster, to):
 
 
 def test_a_target_that_failed_over_during_a_move_keeps_the_slot_when_it_returns(start):
-    cluster = start("--slot-migration-bytes-per-second", "40kb")
-    source, target = cluster.master_of("{b}"), cluster.master_of("{c}")
+    cluster = start("--slot-migration-bytes-per-second", "40kb", masters=2)
+    source, target = cluster.master_of("{b}"), cluster.master_of("{a}")
     successor = replica_of(cluster, target)
     write(source, "old", 1000, "x" * 100)
     mover = reshard(cluster, target)
@@ -53,8 +53,8 @@ def test_a_target_that_failed_over_during_a_move_keeps_the_slot_when_it_returns(
 
 
 def test_a_power_cut_right_after_a_move_loses_no_saved_key(start):
-    cluster = start("--save", "3600 1", replicas=0)
-    source, target = cluster.master_of("{b}"), cluster.master_of("{c}")
+    cluster = start("--save", "3600 1", masters=2, replicas=0)
+    source, target = cluster.master_of("{b}"), cluster.master_of("{a}")
     write(source, "old")
     source.call("SAVE")
     source.call("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", SLOT, SLOT, "NODE", target.call("CLUSTER", "MYID"))
@@ -68,8 +68,8 @@ def test_a_power_cut_right_after_a_move_loses_no_saved_key(start):
 
 
 def test_a_move_key_by_key_survives_failovers_of_both_sides(start):
-    cluster = start("--write-acks", "insync")
-    source, target = cluster.master_of("{b}"), cluster.master_of("{c}")
+    cluster = start("--write-acks", "insync", masters=2)
+    source, target = cluster.master_of("{b}"), cluster.master_of("{a}")
     write(source, "old")
     open_slot(source, target)
     source.call("MIGRATE", harness.HOST, target.port, "", 0, 5000, "KEYS", *(f"{{b}}old{n}" for n in range(50)))
@@ -101,7 +101,7 @@ def test_the_log_of_a_killed_master_beats_an_older_replica(start, rewrite):
 
 
 def test_a_killed_replica_continues_from_the_end_of_its_log(start):
-    group = start(*DURABLE, "--repl-ping-replica-period", "1", plain=1)
+    group = start(*DURABLE, "--repl-ping-replica-period", "1", plain=1, sentinels=1)
     master, replica = pair(group)
     for db in (0, 3):
         master.client(db=db).incr("counter")
@@ -188,7 +188,7 @@ def take_over(replica):
     ("kill", ["--save", "3600 1"], "diverged"),
 ])
 def test_what_a_forced_promotion_loses_is_kept_in_a_rollback_file(start, fault, options, reason):
-    group = start(*options, plain=1)
+    group = start(*options, plain=1, sentinels=1)
     master, replica = lose_a_tail(group)
     if reason == "diverged":
         master.call("SAVE")
@@ -218,8 +218,8 @@ def test_a_cache_promotes_a_stale_replica_by_itself_and_writes_no_files(start):
 
 
 def test_a_shard_without_a_master_is_reported_until_a_forced_failover(start):
-    cluster = start()
-    master, other = cluster.master_of("{b}"), cluster.master_of("{c}")
+    cluster = start(masters=2)
+    master, other = cluster.master_of("{b}"), cluster.master_of("{a}")
     replica = replica_of(cluster, master)
     replica.signal(signal.SIGSTOP)
     eventually(lambda: in_sync_replicas(master) == 0, "the replica to leave the set")
@@ -252,7 +252,7 @@ def test_a_replica_behind_a_master_without_a_lease_is_stale(start):
 
 
 def test_a_manual_failover_stands_once_in_the_history(start):
-    cluster = start()
+    cluster = start(masters=1)
     replica = replica_of(cluster, cluster.master_of("{b}"))
     hand_over(cluster, replica)
 
@@ -335,8 +335,8 @@ def test_a_full_disk_stops_no_shard_and_the_node_returns_with_the_space(folder, 
 
 
 def test_ask_waits_until_the_in_sync_set_knows_that_the_key_has_left(start):
-    cluster = start("--write-acks", "insync")
-    source, target = cluster.master_of("{b}"), cluster.master_of("{c}")
+    cluster = start("--write-acks", "insync", masters=2, sentinels=1)
+    source, target = cluster.master_of("{b}"), cluster.master_of("{a}")
     write(source, "old", 1)
     open_slot(source, target)
     replica_of(cluster, source).signal(signal.SIGSTOP)
@@ -347,7 +347,7 @@ def test_ask_waits_until_the_in_sync_set_knows_that_the_key_has_left(start):
 
 
 def test_keys_left_in_a_slot_that_was_given_away_go_to_a_rollback_file(start):
-    cluster = start(replicas=0)
+    cluster = start(replicas=0, sentinels=1)
     source, target = cluster.master_of("{b}"), cluster.master_of("{c}")
     write(source, "old")
     open_slot(source, target)

@@ -43,10 +43,10 @@ def move(source, target):
 
 @pytest.mark.parametrize("way", ["whole", "key by key", "cancelled"])
 def test_a_replay_leaves_out_what_a_slot_move_wrote(start, way):
-    cluster = start("--appendonly", "yes", "--appendfsync", "always")
-    source, target = cluster.master_of("{b}"), cluster.master_of("{c}")
+    cluster = start("--appendonly", "yes", "--appendfsync", "always", masters=2, sentinels=1)
+    source, target = cluster.master_of("{b}"), cluster.master_of("{a}")
     write(source, "old", 1000, "x" * 100)
-    victim, owner, own = (target, source, "{c}own") if way == "cancelled" else (source, target, "{f}own")
+    victim, owner, own = (target, source, "{a}own") if way == "cancelled" else (source, target, "{f}own")
     successor = replica_of(cluster, victim)
     eventually(lambda: successor.call("DBSIZE") == victim.call("DBSIZE"), "the replica to have all keys")
     successor.signal(signal.SIGSTOP)
@@ -74,7 +74,7 @@ def test_a_replay_leaves_out_what_a_slot_move_wrote(start, way):
 
 @pytest.mark.parametrize("lost", ["source", "target"])
 def test_a_move_key_by_key_ends_with_a_lost_shard(start, lost):
-    cluster = start(replicas=0)
+    cluster = start(replicas=0, sentinels=1)
     source, target, third = (cluster.master_of(tag) for tag in ("{b}", "{c}", "{a}"))
     write(source, "old")
     migrate(source, target, 50)
@@ -88,8 +88,8 @@ def test_a_move_key_by_key_ends_with_a_lost_shard(start, lost):
 
 
 def test_the_staged_copy_of_a_lost_source_goes_to_a_rollback_file(start):
-    cluster = start("--slot-migration-bytes-per-second", "10kb", replicas=0)
-    source, target = cluster.master_of("{b}"), cluster.master_of("{c}")
+    cluster = start("--slot-migration-bytes-per-second", "10kb", masters=2, replicas=0, sentinels=1)
+    source, target = cluster.master_of("{b}"), cluster.master_of("{a}")
     write(source, "old", 1000, "x" * 100)
     move(source, target)
     eventually(lambda: target.call("DBSIZE") > 0, "the copy to begin")
@@ -128,7 +128,7 @@ def test_a_restarted_shard_does_not_wait_for_a_folder_that_is_gone(start, emptie
 
 
 def test_the_doctor_lists_no_empty_address_while_a_restarted_replica_has_no_master(start):
-    group = start(plain=1)
+    group = start(plain=1, sentinels=1)
     master, replica = pair(group)
     replica.kill()
     master.kill()
@@ -139,8 +139,8 @@ def test_the_doctor_lists_no_empty_address_while_a_restarted_replica_has_no_mast
 
 
 def test_a_shard_whose_master_restarted_and_never_served_can_be_given_up(start):
-    cluster = start()
-    master, other = cluster.master_of("{b}"), cluster.master_of("{c}")
+    cluster = start(masters=2)
+    master, other = cluster.master_of("{b}"), cluster.master_of("{a}")
     replica, before = replica_of(cluster, master), members(other)[master.address]["incarnation"]
     master.signal(signal.SIGSTOP)
     replica.kill()
@@ -153,8 +153,8 @@ def test_a_shard_whose_master_restarted_and_never_served_can_be_given_up(start):
 
 @pytest.mark.parametrize("superseded_by", ["failover", "retry"])
 def test_a_delayed_migrate_overwrites_nothing(start, superseded_by):
-    cluster = start()
-    source, target = cluster.master_of("{b}"), cluster.master_of("{c}")
+    cluster = start(masters=2, replicas=int(superseded_by == "failover"), sentinels=1)
+    source, target = cluster.master_of("{b}"), cluster.master_of("{a}")
     write(source, "old", 1)
     open_slot(source, target)
     # The request stays in this socket, as it would in a network that is cut.
@@ -178,8 +178,8 @@ def test_a_delayed_migrate_overwrites_nothing(start, superseded_by):
 
 @pytest.mark.parametrize("old_copy", ["replica", "snapshot"])
 def test_an_import_revives_no_keys_of_an_earlier_stay(start, old_copy):
-    cluster = start("--save", "3600 1")
-    first, second = cluster.master_of("{b}"), cluster.master_of("{c}")
+    cluster = start("--save", "3600 1", masters=2)
+    first, second = cluster.master_of("{b}"), cluster.master_of("{a}")
     replica = replica_of(cluster, first)
     write(first, "old")
     first.call("SAVE")
@@ -198,8 +198,8 @@ def test_an_import_revives_no_keys_of_an_earlier_stay(start, old_copy):
 
 
 def test_a_replica_sends_bounded_reads_of_a_migrating_slot_to_its_master(start):
-    cluster = start()
-    source, target = cluster.master_of("{b}"), cluster.master_of("{c}")
+    cluster = start(masters=2, sentinels=1)
+    source, target = cluster.master_of("{b}"), cluster.master_of("{a}")
     write(source, "old", 1)
     reader = Connection(replica_of(cluster, source).port)
     reader.call("READONLY")

@@ -62,7 +62,8 @@ def node_redis(mode, node):
         assert app.returncode == 0 and (mode == "single" or "event" not in output), output
 
 
-def test_a_cluster_announces_handovers_and_slot_moves(cluster):
+def test_a_cluster_announces_handovers_and_slot_moves(start):
+    cluster = start(sentinels=1)
     first, third = cluster.master_of("b"), cluster.master_of("a")
     second = replica_of(cluster, first)
     with counting(cluster.client(**REQUIRED)), node_redis("cluster", first):
@@ -76,7 +77,8 @@ def test_a_cluster_announces_handovers_and_slot_moves(cluster):
         assert silent.call("ECHO", "x") == b"x"
 
 
-def test_starts_and_ends_alternate_while_moves_overlap(cluster):
+def test_starts_and_ends_alternate_while_moves_overlap(start):
+    cluster = start(masters=2, replicas=0, sentinels=1)
     source, target = cluster.master_of("b"), cluster.master_of("a")
     client, target_id = listener(source), target.call("CLUSTER", "MYID")
     target.call("CLIENT", "PAUSE", 60_000, "WRITE")

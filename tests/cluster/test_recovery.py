@@ -80,14 +80,24 @@ def groups():
         harness.assert_no_panic(group.sentinels + group.nodes)
 
 
-@pytest.fixture
-def small(groups, folder):
+def two_shards(groups, folder, sentinel_count):
     """Two shards of two nodes, with keys."""
-    cluster = groups(harness.Cluster(folder, masters=2, options=DURABLE)).start()
+    cluster = groups(harness.Cluster(folder, masters=2, options=DURABLE, sentinel_count=sentinel_count)).start()
     follow("Recreating the cluster", *cluster.nodes)
     write(cluster.nodes[0], KEYS)
     wait_replicated(cluster)
     return cluster
+
+
+@pytest.fixture
+def small(groups, folder):
+    return two_shards(groups, folder, sentinel_count=3)
+
+
+@pytest.fixture
+def smallest(groups, folder):
+    """For tests that lose no sentinel."""
+    return two_shards(groups, folder, sentinel_count=1)
 
 
 def reshard(cluster):
@@ -105,10 +115,10 @@ def test_every_section_with_commands_is_run():
 @pytest.mark.parametrize("form", ["cluster", "plain"])
 def test_a_stale_replica_is_promoted_and_the_lost_writes_are_replayed(form, groups, folder, request):
     if form == "cluster":
-        group = request.getfixturevalue("small")
+        group = request.getfixturevalue("smallest")
         master, replica = shard_of(group, group.master_of("{tail}"))
     else:
-        group = groups(harness.PlainGroup(folder, nodes=2, options=DURABLE)).start()
+        group = groups(harness.PlainGroup(folder, nodes=2, options=DURABLE, sentinel_count=1)).start()
         master, replica = shard_of(group, group.wait_settled())
         write(master, KEYS)
         wait_replicated(group)
@@ -141,10 +151,10 @@ def test_a_stale_replica_is_promoted_and_the_lost_writes_are_replayed(form, grou
 
 
 @pytest.mark.parametrize("way", ["spread", "spares", "remove"])
-def test_a_lost_shard_is_recreated_empty(way, small):
-    survivor = small.nodes[0]
+def test_a_lost_shard_is_recreated_empty(way, smallest):
+    survivor = smallest.nodes[0]
     kept = sorted(survivor.call("KEYS", "*"))
-    master, replica = shard_of(small, small.nodes[1])
+    master, replica = shard_of(smallest, smallest.nodes[1])
     dead = members(survivor)[master.address]["id"]
     master.signal(signal.SIGSTOP)
     replica.kill()
@@ -168,7 +178,7 @@ def test_a_lost_shard_is_recreated_empty(way, small):
     write(survivor, KEYS)
     after = members(survivor)
     assert len(after) == 2 + len(spares) and all(node["state"] == "online" for node in after.values()), after
-    assert not spares or shard_of(small, master) == spares
+    assert not spares or shard_of(smallest, master) == spares
 
 
 def test_a_lost_majority_is_rebuilt(small):
@@ -252,7 +262,7 @@ def snapshot(start_node):
 
 
 def test_create_refuses_to_strand_keys(groups, folder, snapshot):
-    cluster = groups(harness.Cluster(folder, masters=2))
+    cluster = groups(harness.Cluster(folder, masters=2, sentinel_count=1))
     full, *empty = cluster.nodes
     shutil.copy(snapshot, full.folder)
     cluster.start()
@@ -270,8 +280,8 @@ def test_create_accepts_slots_that_were_assigned_meanwhile(groups, folder):
             assert status == 0, errors
 
 
-def test_local_files_are_replayed(small, snapshot):
-    node = small.nodes[0]
+def test_local_files_are_replayed(smallest, snapshot):
+    node = smallest.nodes[0]
 
     def replay(path, *options, status=0):
         return run("cluster", "rollback", "--cluster", node.address, "--replay", path, *options, status=status)
@@ -288,7 +298,7 @@ def test_local_files_are_replayed(small, snapshot):
              "MULTI", "BITOP OR {b}copy {b}n", "INCR {b}copy", "EXEC"]
     encoded = "".join(f"*{len(words)}\r\n" + "".join(f"${len(word)}\r\n{word}\r\n" for word in words)
                       for words in map(str.split, lines)).encode()
-    log = small.folder / "tail.aof"
+    log = smallest.folder / "tail.aof"
     log.write_bytes(encoded[:-3])
     assert "nothing was sent" in replay(log, status=1)
     log.write_bytes(encoded)
@@ -299,9 +309,9 @@ def test_local_files_are_replayed(small, snapshot):
     expect(node, KEYS)
 
 
-def test_a_node_that_was_given_up_saves_its_keys_when_it_returns(small):
-    survivor = small.nodes[0]
-    master, replica = shard_of(small, small.nodes[1])
+def test_a_node_that_was_given_up_saves_its_keys_when_it_returns(smallest):
+    survivor = smallest.nodes[0]
+    master, replica = shard_of(smallest, smallest.nodes[1])
     replica.kill()
     master.kill()
     follow("A lost shard", survivor)

@@ -42,7 +42,8 @@ class Writers:
         assert self.failures == []
 
 
-def test_a_cluster_grows_and_shrinks_under_writes(cluster):
+def test_a_cluster_grows_and_shrinks_under_writes(start):
+    cluster = start(replicas=0, sentinels=1)
     old = cluster.nodes[0]
     writers = Writers(cluster)
     eventually(lambda: all(len(mine) > 500 for mine in writers.acknowledged), "some keys")
@@ -68,7 +69,8 @@ def test_a_cluster_grows_and_shrinks_under_writes(cluster):
     eventually(lambda: "All 16384 slots covered" in redis_cli("--cluster", "check", old.address), "one view")
 
 
-def test_a_slot_that_is_on_its_way(cluster):
+def test_a_slot_that_is_on_its_way(start):
+    cluster = start(masters=2, replicas=0, sentinels=1)
     source = cluster.master_of("{a}")
     target = next(node for node in cluster.nodes if node is not source and node.call("ROLE")[0] == "master")
     slot, ids = source.call("CLUSTER", "KEYSLOT", "{a}"), [node.call("CLUSTER", "MYID") for node in (source, target)]
@@ -105,7 +107,8 @@ def other_master(cluster, node):
     return next(other for other in cluster.nodes if other is not node and other.call("ROLE")[0] == "master")
 
 
-def test_what_redis_cli_fixes(cluster):
+def test_what_redis_cli_fixes(start):
+    cluster = start(replicas=0, sentinels=1)
     node, owner = cluster.nodes[0], cluster.master_of("{a}")
     slot = owner.call("CLUSTER", "KEYSLOT", "{a}")
     owner.call("SET", "{a}", "kept")
@@ -128,8 +131,9 @@ def test_what_redis_cli_fixes(cluster):
         assert cluster.client().get("{a}") == "kept"
 
 
-def test_the_rest_of_redis_cli(cluster, tmp_path, start_redis):
+def test_the_rest_of_redis_cli(start, tmp_path, start_redis):
     """Every subcommand that no other test runs, as its users see it."""
+    cluster = start(sentinels=1)
     node, client = cluster.nodes[0], cluster.client()
     for number in range(200):
         client.set(f"key:{number}", number)

@@ -53,7 +53,8 @@ def test_nodes_share_settings_from_their_start_on(plain_group):
     assert status == 0 and json.loads(said) == {"version": 2, "settings": {"maxmemory": "1gb"}}
 
 
-def test_what_cannot_be_shared_is_refused(plain_group):
+def test_what_cannot_be_shared_is_refused(start):
+    plain_group = start(plain=0, sentinels=1)
     for pair, why in [("port=1", "cluster-wide"), ("hz=many", "integer"), ("nonsense=1", "Unknown option")]:
         status, said = cluster_config(plain_group, pair)
         assert status == 1 and why in said, said

@@ -46,18 +46,21 @@ def keys_of(node):
     return set(node.client().scan_iter(count=1000))
 
 
-def test_slots_go_there_and_back_under_writes(cluster):
+def test_slots_go_there_and_back_under_writes(start):
+    cluster = start(masters=2, sentinels=1)
     source = cluster.master_of("{a}")
     target = other_master(cluster, source)
     client = cluster.client()
+    pipe = client.pipeline()
     for number in range(3000):
-        client.set(f"key:{number}", number, px=None if number % 3 else 10_000_000)
+        pipe.set(f"key:{number}", number, px=None if number % 3 else 10_000_000)
     for number in range(300):
-        client.rpush(f"list:{number}", *range(number % 20 + 1))
-        client.hset(f"hash:{number}", mapping={"a": number, "b": "x" * number})
-        client.zadd(f"zset:{number}", {"m": number / 7, "n": -1})
-        client.sadd(f"set:{number}", number, "member")
-        client.xadd(f"stream:{number}", {"f": number})
+        pipe.rpush(f"list:{number}", *range(number % 20 + 1))
+        pipe.hset(f"hash:{number}", mapping={"a": number, "b": "x" * number})
+        pipe.zadd(f"zset:{number}", {"m": number / 7, "n": -1})
+        pipe.sadd(f"set:{number}", number, "member")
+        pipe.xadd(f"stream:{number}", {"f": number})
+    pipe.execute()
     digest = {name: client.dump(name) for number in range(300)
               for name in (f"hash:{number}", f"zset:{number}", f"stream:{number}")}
     before = client.dbsize()
@@ -88,7 +91,8 @@ def test_slots_go_there_and_back_under_writes(cluster):
     eventually(lambda: all(keys_of(replica) == keys_of(target) for replica in replicas), "the replicas to catch up")
 
 
-def test_a_large_value_moves_in_pieces(cluster):
+def test_a_large_value_moves_in_pieces(start):
+    cluster = start(masters=2, replicas=0, sentinels=1)
     source = cluster.master_of("{a}")
     target = other_master(cluster, source)
     client = cluster.client()
@@ -112,7 +116,8 @@ def test_a_large_value_moves_in_pieces(cluster):
     assert client.get("{a}string") == "x" * 3_000_000 and client.pttl("{a}string") > 0 and client.ttl("{a}list") > 0
 
 
-def test_writes_continue_while_a_large_value_waits_for_the_target(cluster):
+def test_writes_continue_while_a_large_value_waits_for_the_target(start):
+    cluster = start(masters=2, replicas=0, sentinels=1)
     source = cluster.master_of("{a}")
     target = other_master(cluster, source)
     client = cluster.client()
@@ -184,7 +189,8 @@ def test_an_import_does_not_deadlock_with_a_paused_export_and_a_snapshot(folder)
         cluster.kill()
 
 
-def test_nobody_sees_what_has_not_arrived(cluster):
+def test_nobody_sees_what_has_not_arrived(start):
+    cluster = start(masters=2, sentinels=1)
     source = cluster.master_of("{a}")
     target = other_master(cluster, source)
     client = cluster.client()
@@ -217,7 +223,8 @@ def test_nobody_sees_what_has_not_arrived(cluster):
     assert client.get("{a}1") == "new" and len(keys_of(target)) == 2000
 
 
-def test_a_flush_at_the_target_takes_nothing_of_the_source(cluster):
+def test_a_flush_at_the_target_takes_nothing_of_the_source(start):
+    cluster = start(masters=2, replicas=0, sentinels=1)
     source = cluster.master_of("{a}")
     target = other_master(cluster, source)
     slot = source.call("CLUSTER", "KEYSLOT", "{a}")
@@ -251,7 +258,8 @@ def test_a_master_that_dies_on_the_way_loses_nothing(cluster, victim):
     eventually(lambda: not any(key.startswith("{a}") for other in others for key in keys_of(other)), "one copy")
 
 
-def test_what_cannot_be_moved(cluster):
+def test_what_cannot_be_moved(start):
+    cluster = start(masters=2, replicas=0, sentinels=1)
     source = cluster.master_of("{a}")
     target = other_master(cluster, source)
     first, _ = first_range(cluster, target)

@@ -22,7 +22,7 @@ def cluster(tmp_path_factory):
     """The keys `b` and `a` are in the first and the second shard."""
     options = (*DEBUG, "--cluster-databases", 16, "--io-threads", 2)
     folder = tmp_path_factory.mktemp("proxy")
-    with running(harness.Cluster(folder, masters=2, options=options)) as cluster:
+    with running(harness.Cluster(folder, masters=2, options=options, sentinel_count=1)) as cluster:
         cluster.entry, cluster.owner = cluster.master_of("b"), cluster.master_of("a")
         cluster.replica = replica_of(cluster, cluster.entry)
         yield cluster

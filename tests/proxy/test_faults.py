@@ -213,7 +213,7 @@ def test_a_lost_shard_fails_a_long_pipeline_after_one_timeout(cluster):
 
 
 def test_a_removed_entry_closes_its_clients(folder):
-    with running(harness.Cluster(folder, masters=1)) as cluster:
+    with running(harness.Cluster(folder, masters=1, sentinel_count=1)) as cluster:
         master = cluster.master_of("b")
         entry = replica_of(cluster, master)
         client = primary(entry)

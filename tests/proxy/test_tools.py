@@ -9,7 +9,8 @@ from support.proxy import primary, running
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
-    with running(harness.Cluster(tmp_path_factory.mktemp("proxy"), masters=2, replicas=0)) as cluster:
+    folder = tmp_path_factory.mktemp("proxy")
+    with running(harness.Cluster(folder, masters=2, replicas=0, sentinel_count=1)) as cluster:
         cluster.store = cluster.folder / "store"
         assert run_binary("backup", cluster.store, "--cluster", cluster.nodes[0].address)[0] == 0
         yield cluster

@@ -20,6 +20,8 @@ def append_until_refused(region, key):
         if isinstance(reply := client.call("RPUSH", key, count), Error):
             assert reply.startswith(b"READONLY"), reply
             return count
+        # At full speed, the writers take the CPU time that the follower needs to catch up.
+        time.sleep(0.002)
 
 
 @pytest.mark.parametrize("masters", [(2, 1), (0, 0)], ids=["cluster", "group"])

@@ -27,14 +27,19 @@ def roles(group):
 
 
 @pytest.fixture
-def master_and_replicas(plain_group):
-    return roles(plain_group)
+def master_and_replicas(folder):
+    group = harness.PlainGroup(folder, sentinel_count=1)
+    try:
+        yield roles(group.start())
+    finally:
+        group.kill()
+        harness.assert_no_panic(group.sentinels + group.nodes)
 
 
 @pytest.fixture
 def patient_group(folder):
     """One whose replicas stay in the set while they are silent."""
-    group = harness.PlainGroup(folder, sentinel_options=("--down-after-ms", "15000"))
+    group = harness.PlainGroup(folder, sentinel_options=("--down-after-ms", "15000"), sentinel_count=1)
     try:
         group.start()
         group.wait_settled()
@@ -47,10 +52,11 @@ def patient_group(folder):
 def test_what_is_answered_is_everywhere(master_and_replicas):
     master, replicas, _ = master_and_replicas
     connection = in_sync(master)
+    readers = [replica.client() for replica in replicas]
     for number in range(200):
         assert connection.call("SET", "key", number) == Status(b"OK")
         # Not soon: at this moment.
-        assert [replica.call("GET", "key") for replica in replicas] == [str(number)] * 2
+        assert [reader.get("key") for reader in readers] == [str(number)] * 2
     assert connection.call("MULTI") == Status(b"OK")
     connection.call("INCR", "counter")
     connection.call("INCR", "counter")
@@ -111,8 +117,8 @@ def test_commands_about_many_keys_show_nothing_that_may_be_lost(patient_group):
 
 
 @pytest.mark.real_timing
-def test_a_replica_that_hangs_leaves_the_set(master_and_replicas):
-    master, replicas, group = master_and_replicas
+def test_a_replica_that_hangs_leaves_the_set(plain_group):
+    master, replicas, group = roles(plain_group)
     connection = in_sync(master)
     assert connection.call("SET", "key", "1") == Status(b"OK")
     assert master.info("replication")["slotward_in_sync_replicas"] == 2
@@ -131,9 +137,10 @@ def test_the_setting_holds_for_all_who_say_nothing(master_and_replicas):
     master, replicas, _ = master_and_replicas
     master.call("CONFIG", "SET", "write-acks", "insync")
     plain = Connection(master.port)
+    readers = [replica.client() for replica in replicas]
     for number in range(50):
         assert plain.call("SET", "key", number) == Status(b"OK")
-        assert [replica.call("GET", "key") for replica in replicas] == [str(number)] * 2
+        assert [reader.get("key") for reader in readers] == [str(number)] * 2
 
 
 def test_without_sentinels_nobody_could_keep_the_promise(start_node):

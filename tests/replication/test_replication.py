@@ -467,7 +467,8 @@ def test_failover_loses_no_write(pair):
     master.call("FAILOVER", "TO", HOST, replica.port, "TIMEOUT", 30000)
     writer.join()
     handed_over(master, replica)
-    assert [number for number in written if not replica.call("EXISTS", f"written:{number}")] == []
+    reader = replica.client()
+    assert [number for number in written if not reader.exists(f"written:{number}")] == []
     assert replica.info("stats")["sync_partial_ok"] == 1
     same_data(replica, master)
 

@@ -168,6 +168,7 @@ def test_they_start_at_once_and_die_in_between(found, start_node):
         name = three.wait_one_group()
         assert three.names() == {name}, f"round {round_number}"
         three.kill()
+        server.kill()
 
 
 def test_one_that_comes_later_joins(found, start_node):

@@ -95,10 +95,11 @@ class Writer:
         clients = {}
         while not self.ended.is_set():
             for server in list(self.servers):
-                client = clients.setdefault(server.port, server.client(socket_timeout=0.3))
+                if server.port not in clients:
+                    clients[server.port] = server.client(socket_timeout=0.3)
                 number = len(self.written)
                 try:
-                    client.set(f"n{number}", number)
+                    clients[server.port].set(f"n{number}", number)
                 except (redis.RedisError, OSError):
                     continue
                 self.written.append(number)
@@ -298,6 +299,8 @@ def test_a_master_that_stops_while_sentinels_arrive_has_a_successor(watch, start
         master.start()
         eventually(lambda: follows(master, new), "the old master to follow")
         eventually(lambda: sentinels.in_log(master, *replicas), "the log to have all three")
+        for node in (master, *replicas):
+            node.kill()
 
 
 def fresh(before, port):
