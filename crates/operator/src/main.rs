@@ -40,6 +40,9 @@ use clap::Parser;
 use kube::Client;
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
+use tracing_subscriber::filter::Targets;
+use tracing_subscriber::layer::SubscriberExt;
+use tracing_subscriber::util::SubscriberInitExt;
 
 use api::Namespace;
 use controller::Scope;
@@ -70,11 +73,8 @@ struct Options {
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> anyhow::Result<()> {
     let options = Options::parse();
-    tracing_subscriber::fmt()
-        .with_env_filter("info,kube_client=off,kube_runtime=warn")
-        .with_ansi(false)
-        .with_target(false)
-        .init();
+    let filter: Targets = "info,kube_client=off,kube_runtime=warn".parse()?;
+    tracing_subscriber::fmt().with_ansi(false).with_target(false).finish().with(filter).init();
     let monitor = Arc::new(Monitor::default());
     if let Some(port) = options.http_port {
         // The first accepts both families, unless IPv6 is disabled.

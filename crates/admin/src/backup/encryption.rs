@@ -123,3 +123,18 @@ fn read_identities(
     ensure!(!identities.is_empty(), "it holds no private key");
     Ok(identities)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// These messages come from `third_party/age-messages`.
+    #[test]
+    fn errors_of_age_are_in_english() {
+        assert_eq!(DecryptError::InvalidMac.to_string(), "Header MAC is invalid");
+        let with_term = DecryptError::UnknownFormat.to_string();
+        assert!(with_term.starts_with("Unknown age format.\n"), "{with_term}");
+        let with_variable = DecryptError::ExcessiveWork { required: 23, target: 20 }.to_string();
+        assert!(with_variable.ends_with("would take around 8 seconds."), "{with_variable}");
+    }
+}
