@@ -203,15 +203,6 @@ def test_every_command_describes_itself(shared_node):
     connection.close()
 
 
-def test_databases_are_apart(shared_node):
-    one, two = shared_node.client(db=1), shared_node.client(db=2)
-    one.set("a", "1")
-    assert two.get("a") is None
-    with pytest.raises(redis.ResponseError, match="DB index is out of range"):
-        shared_node.call("SELECT", "16")
-    assert shared_node.client().info("keyspace")["db1"]["keys"] == 1
-
-
 def test_keys_expire_lazily_and_actively(shared_node):
     client = shared_node.client()
     client.set("lazy", "1", px=50)

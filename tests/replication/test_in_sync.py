@@ -143,16 +143,6 @@ def test_the_setting_holds_for_all_who_say_nothing(master_and_replicas):
         assert [reader.get("key") for reader in readers] == [str(number)] * 2
 
 
-def test_without_sentinels_nobody_could_keep_the_promise(start_node):
-    node = start_node()
-    with pytest.raises(redis.ResponseError, match="needs sentinels"):
-        node.call("CLIENT", "WRITE-ACKS", "INSYNC")
-    node.call("CONFIG", "SET", "write-acks", "insync")
-    with pytest.raises(redis.ResponseError, match="needs sentinels"):
-        node.call("SET", "key", "value")
-    assert node.call("GET", "key") is None
-
-
 @pytest.mark.real_timing
 def test_reads_of_a_bounded_age(patient_group):
     # A failover would make the replica fresh again.

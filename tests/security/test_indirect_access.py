@@ -7,7 +7,6 @@ import redis
 
 from support import harness
 from support.command_table import DEBUG, Client, rows, split
-from support.resp import Error
 
 # "classified" stands only in what the user must not read.
 FIXTURE = [
@@ -62,13 +61,6 @@ def test_no_command_reaches_other_keys(start_node, rules):
         replies = user.pipeline(requests)
         assert rules == "read only" or "classified" not in repr(replies), row.name
         assert state(admin) == before, row.name
-
-
-def test_a_rule_needs_the_right_to_read_its_source(start_node):
-    client = Client(start_node())
-    lines = ["TS.CREATE their", "TS.CREATE own", "ACL SETUSER app on nopass ~own %W~their +@all", "AUTH app x",
-             "TS.CREATERULE their own AGGREGATION last 1"]
-    assert client.pipeline([*map(split, lines)])[-1] == Error(b"NOPERM No permissions to access a key")
 
 
 def test_the_documented_users_work_with_a_cluster_client(small_cluster):

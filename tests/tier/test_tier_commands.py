@@ -1,6 +1,7 @@
 """Commands on offloaded values give the replies that they give on values in memory."""
 
 import contextlib
+import dataclasses
 import re
 
 import pytest
@@ -27,12 +28,22 @@ def on_disk(node, client):
     eventually(lambda: not tier_info(node)["queued_bytes"], "the writes")
 
 
+def with_long_ttl(command):
+    """A generated TTL of 1 could end between the calls to two nodes."""
+    words = list(command.words)
+    for at in range(2, len(words)):
+        is_ttl = words[at - 1] in (b"EX", b"PX") or (at == 2 and command.row.name.endswith(("expire", "setex")))
+        if is_ttl and words[at] == b"1":
+            words[at] = b"1000000"
+    return dataclasses.replace(command, words=words)
+
+
 def test_each_commands_example_gives_the_same_replies(start_node):
     nodes = [start_node(*DEBUG), start_node(*DEBUG, *OFFLOAD_ALL)]
     clients = [Client(node) for node in nodes]
     differences = []
     for script in scripts(b"%d:"):
-        for command in script:
+        for command in map(with_long_ttl, script):
             expected, reply = (client.run(command) for client in clients)
             if reply != expected and not VOLATILE.search(command.row.name):
                 differences.append((command, expected, reply))

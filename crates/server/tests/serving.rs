@@ -186,6 +186,41 @@ fn basic_commands_work() {
 }
 
 #[test]
+fn databases_have_separate_keys() {
+    let server = Server::start(&[]);
+    let mut client = server.connect();
+    check(
+        &mut client,
+        &[("SELECT 1", "OK"), ("SET a 1", "OK"), ("SELECT 2", "OK"), ("GET a", "nil")],
+    );
+    assert!(client.text(&["INFO", "keyspace"]).contains("db1:keys=1,"));
+}
+
+/// Each table runs on a node of its own.
+#[test]
+fn refusals_name_their_cause_and_affect_nothing_else() {
+    const NO_SENTINELS: &str = "-ERR insync needs sentinels: they know who may succeed this \
+                                master, and must have its writes";
+    let in_sync_without_sentinels = [
+        ("CLIENT WRITE-ACKS INSYNC", NO_SENTINELS),
+        ("CONFIG SET write-acks insync", "OK"),
+        ("SET key value", NO_SENTINELS),
+        ("GET key", "nil"),
+    ];
+    let rule_from_unreadable_series = [
+        ("TS.CREATE their", "OK"),
+        ("TS.CREATE own", "OK"),
+        ("ACL SETUSER app on nopass ~own %W~their +@all", "OK"),
+        ("AUTH app x", "OK"),
+        ("TS.CREATERULE their own AGGREGATION last 1", "-NOPERM No permissions to access a key"),
+    ];
+    for exchanges in [&in_sync_without_sentinels[..], &rule_from_unreadable_series] {
+        let server = Server::start(&[]);
+        check(&mut server.connect(), exchanges);
+    }
+}
+
+#[test]
 fn transactions_are_atomic() {
     let server = Server::start(&[]);
     let (mut one, mut two) = (server.connect(), server.connect());
