@@ -1,0 +1,68 @@
+name: Long suites
+
+# What is too slow for every change. tests/README.md describes each target.
+on:
+  schedule:
+    - cron: "17 2 * * 6"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  suite:
+    name: make ${{ matrix.target }}
+    runs-on: ubuntu-24.04
+    timeout-minutes: 350
+    strategy:
+      fail-fast: false
+      matrix:
+        target:
+          - asan
+          - conformance
+          - coverage
+          - drill
+          - drill-history
+          - far
+          - fuzz
+          - monitoring
+          - soak
+          - test-clients
+          - test-modules
+          - test-packages
+          - test-regions
+          - test-s3
+          - test-tier
+          - test-upgrade
+          - torture
+    # As in ci.yml.
+    container:
+      image: rust:1.95-bookworm
+      options: --privileged --init
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          persist-credentials: false
+          # The rolling upgrade starts from an earlier commit.
+          fetch-depth: 0
+
+      - uses: ./.github/actions/tools
+
+      # A release commit is one that adds an archive of stored data.
+      - name: Build the latest release
+        if: matrix.target == 'test-upgrade'
+        run: |
+          release=$(git log -1 --format=%H --diff-filter=A -- tests/persistence/releases)
+          git worktree add --detach "$RUNNER_TEMP/release" "$release"
+          make -C "$RUNNER_TEMP/release" build
+          echo "OLD=$RUNNER_TEMP/release/target/release/slotward" >>"$GITHUB_ENV"
+
+      # Each run tries other seeds.
+      - run: make ${{ matrix.target }} SEED=${{ github.run_number }}
+
+      - name: Keep the inputs that crashed a fuzzer
+        if: failure() && matrix.target == 'fuzz'
+        uses: actions/upload-artifact@v4
+        with:
+          name: fuzz-artifacts
+          path: fuzz/artifacts
