@@ -11,7 +11,7 @@ ifeq ($(shell uname -m),aarch64)
 export JEMALLOC_SYS_WITH_LG_PAGE := 16
 endif
 
-.PHONY: help up down status failover check test tests-only fix fmt docs tidy clean build test-tools bench bench-guards \
+.PHONY: help up down status failover check test test-all test-rest tests-only coverage fix fmt docs tidy clean build test-tools bench bench-guards \
 	growth ship package test-rules monitoring test-packages test-upgrade test-clients test-modules test-tier test-s3 conformance torture \
 	fuzz asan asan-build soak drill drill-history far test-regions test-compose test-kubernetes test-image
 
@@ -21,9 +21,11 @@ help:
 	@echo "make failover    kill a master under writes; FAULT=stop|freeze ROUNDS=n"
 	@echo "make down        stop the cluster"
 	@echo
-	@echo "make check       format, lint and unit tests"
+	@echo "make test        unit tests and the quick process tests"
+	@echo "make test-all    everything that CI runs: make test, then make test-rest"
+	@echo "make check       linters and unit tests"
 	@echo "make tests-only  process tests; T=tests/cluster ARGS='-m \"not slow\"'"
-	@echo "make test        everything that CI runs"
+	@echo "make coverage    line coverage of make test and make test-all"
 	@echo "make fix         format, apply clippy's fixes, regenerate code and pages"
 	@echo
 	@echo "make ship        the optimized binary, target/slotward-shipped"
@@ -55,13 +57,22 @@ failover: up
 # Development
 
 test-tools:
+	@scripts/install.sh build test-all
+
+test:
 	@scripts/install.sh build test
+	cargo xtask test
 
-test: test-tools
-	cargo xtask ci
+# One after the other, also with `make -j`.
+test-all: test
+	@$(MAKE) --no-print-directory test-rest
 
-check fix docs: test-tools
+test-rest check fix docs: test-tools
 	cargo xtask $@
+
+coverage: test-tools
+	@scripts/install.sh coverage
+	cargo xtask coverage
 
 tests-only: test-tools
 	cargo xtask process-tests $(or $(T),tests) $(ARGS)
@@ -203,7 +214,7 @@ asan-build:
 # Scripts measure their stack by the addresses of locals, which detect_stack_use_after_return would move to the heap.
 # One test makes a module request more memory than exists.
 asan: asan-build
-	@scripts/install.sh test
+	@scripts/install.sh test-all
 	ASAN_OPTIONS=detect_leaks=0:detect_stack_use_after_return=0:allocator_may_return_null=1 \
 		BINARY=$(CURDIR)/target/$(HOST_TRIPLE)/asan/slotward \
 		.venv/bin/python -m pytest --timeout 3600 tests/commands/test_contexts.py tests/commands/test_routes.py tests/modules

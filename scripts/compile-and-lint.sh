@@ -2,7 +2,7 @@
 # Cargo's RUSTC_WORKSPACE_WRAPPER in `cargo xtask`: compiles one of our crates with clippy, then checks its
 # documentation with rustdoc. rustdoc's warnings are errors, and CLIPPY_ARGS makes clippy's errors too.
 #
-# `cargo clippy` and `cargo doc` cannot use the results of a build, so they would check every dependency again.
+# `cargo doc` cannot use the results of `cargo clippy`, so it would check each of our crates once more.
 set -eu
 
 clippy-driver "$@"

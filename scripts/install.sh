@@ -65,16 +65,20 @@ need_build() {
 need_test() {
     need redis-cli redis-tools
     need redis-server redis-server
+    need age age
+    need openssl openssl
+    python3 -c 'import ensurepip, venv' >/dev/null 2>&1 || missing="$missing python3-venv"
+}
+
+need_test_all() {
     need node nodejs
     need npm npm
     need ip iproute2
     need shellcheck shellcheck
-    need age age
     # For the Rust SDK of the example module.
     ls /usr/lib/llvm-*/lib/libclang.so* >/dev/null 2>&1 || [ -n "${LIBCLANG_PATH:-}" ] || need clang libclang-dev
     need docker-compose docker-compose
     [ -n "${CHROMIUM:-}" ] || command -v google-chrome >/dev/null 2>&1 || need chromium "chromium fonts-liberation"
-    python3 -c 'import ensurepip, venv' >/dev/null 2>&1 || missing="$missing python3-venv"
 }
 
 # venv REQUIREMENTS: installs the requirements into .venv if the file has changed.
@@ -130,6 +134,11 @@ need_ship() {
     need openssl openssl
 }
 
+need_coverage() {
+    # Must be able to read the profile format of Rust's LLVM.
+    need llvm-cov-19 llvm-19
+}
+
 need_far() {
     # These add latency between network namespaces without kernel support.
     need vde_switch vde-switch
@@ -167,6 +176,17 @@ cargo_deny() {
     say "installing cargo-deny"
     micromamba create -y -q -p "$PWD/.venv/deny" -c conda-forge cargo-deny=0.19.0 >/dev/null 2>&1 ||
         cargo install --quiet --locked --debug --root .venv/deny cargo-deny@0.19.0
+}
+
+# Debian 12 has no actionlint; conda-forge does.
+actionlint_tool() {
+    if command -v actionlint >/dev/null 2>&1 || [ -x .venv/actionlint/bin/actionlint ]; then return; fi
+    if ! command -v micromamba >/dev/null 2>&1; then
+        say "the workflows will not be checked: install actionlint or micromamba"
+        return
+    fi
+    say "installing actionlint"
+    micromamba create -y -q -p "$PWD/.venv/actionlint" -c conda-forge actionlint >/dev/null
 }
 
 # The source archive of redis-py has its tests.
@@ -216,13 +236,22 @@ unpack() {
     )
 }
 
+# What the files in tests/quick.txt need.
 test_tools() {
     need_test
     apt_install
     venv tests/requirements.txt
     newest_redis
-    cargo_deny
+    # One of its crates has the C header for modules.
     cargo fetch --quiet --locked --manifest-path examples/modules/rust/Cargo.toml
+}
+
+all_test_tools() {
+    need_test_all
+    test_tools
+    venv tests/requirements-all.txt
+    cargo_deny
+    actionlint_tool
     helm_tool
     unpack promtool prometheus
     unpack prometheus-redis-exporter prometheus-redis-exporter
@@ -243,6 +272,8 @@ for part in "$@"; do
     s3) s3_servers ;;
     page) need_page && apt_install && newer_node && page_modules ;;
     test) test_tools ;;
+    test-all) all_test_tools ;;
+    coverage) need_coverage && apt_install ;;
     *) say "unknown part: $part" && exit 1 ;;
     esac
 done

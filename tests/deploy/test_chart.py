@@ -45,7 +45,7 @@ SETTINGS = {
 @needs_helm
 @pytest.mark.parametrize("name", SETTINGS)
 def test_what_is_rendered_is_valid(name):
-    validate = pytest.importorskip("kubernetes_validate", reason="make test installs it")
+    validate = pytest.importorskip("kubernetes_validate", reason="make test-tools installs it")
     status, out = helm("lint", "--strict", CHART, values=merged(SECRET, SETTINGS[name]))
     assert status == 0, out
     objects = render(SETTINGS[name])
@@ -134,7 +134,7 @@ def test_the_operator_gets_cluster_wide_rights_only_on_request(everywhere):
 
 
 def test_the_resource_describes_its_fields_and_takes_the_shared_values():
-    jsonschema = pytest.importorskip("jsonschema", reason="make test installs it")
+    jsonschema = pytest.importorskip("jsonschema", reason="make test-tools installs it")
     definition = yaml.safe_load((ROOT / "deploy/helm/slotward-operator/crds/slotwardcluster.yaml").read_text())
     fields = definition["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["properties"]
 

@@ -32,7 +32,7 @@ OF_MODULES = re.compile("^v(add|card|dim|emb|getattr|info|ismember|links|randmem
 def oracle(tmp_path_factory):
     """Redis 8.2 and a replica of it."""
     binary = peers().get("redis-8.2")
-    assert binary, "Redis 8.2 is missing: run `make test`, which installs it"
+    assert binary, "Redis 8.2 is missing: run `make test-tools`, which installs it"
     processes = []
     for role in ("master", "replica"):
         port, folder = free_port(), tmp_path_factory.mktemp(role)

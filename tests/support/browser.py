@@ -6,7 +6,6 @@ import pathlib
 import shutil
 
 import pytest
-from playwright.sync_api import sync_playwright
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 AXE = ROOT / "crates/console/node_modules/axe-core/axe.min.js"
@@ -19,7 +18,7 @@ def _chromium():
     names = [os.environ.get("CHROMIUM", "chromium"), "chromium-browser", "google-chrome"]
     found = next(filter(None, map(shutil.which, names)), None)
     if not found:
-        pytest.skip("no Chromium here: `scripts/install.sh test` installs it on Debian; or name it in CHROMIUM")
+        pytest.skip("no Chromium here: `make test-tools` installs it on Debian; or name it in CHROMIUM")
     return found
 
 
@@ -55,6 +54,9 @@ class Browser:
 @contextlib.contextmanager
 def browser():
     """A Chromium of its own, ended afterwards."""
+    # `make test` loads the console's fixtures without installing Playwright.
+    from playwright.sync_api import sync_playwright
+
     with sync_playwright() as playwright:
         chromium = playwright.chromium.launch(
             executable_path=_chromium(), args=QUIET,

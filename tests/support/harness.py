@@ -508,4 +508,4 @@ class Cluster(Group):
 
 def need(program):
     """Ends a test with a clear message if a program is missing."""
-    assert shutil.which(program), f"{program} is missing: run `make test`, which installs it"
+    assert shutil.which(program), f"{program} is missing: run `make test-tools`, which installs it"

@@ -33,7 +33,7 @@ def why_not():
         return "network namespaces need root"
     for program in ("ip", "setpriv"):
         if not shutil.which(program):
-            return f"{program} is missing: run `make test`, which installs it"
+            return f"{program} is missing: run `make test-tools`, which installs it"
     name = f"slw-probe-{os.getpid()}"
     made = subprocess.run(["ip", "netns", "add", name], capture_output=True, text=True)
     if made.returncode != 0:

@@ -1,17 +1,32 @@
-"""A pytest plugin: applies the markers, finds the installed tools, and fails on unexpected skips."""
+"""A pytest plugin: selects a level, applies the markers, finds the installed tools, and fails on unexpected skips."""
 
 import os
+import pathlib
 import shutil
 import sys
 
 import pytest
 
-# They start first, so that no parallel worker is left with one at the end.
-SLOW_FILES = {
-    "backup", "backup_faults", "cluster", "cluster_changes", "clusters", "combined_faults", "consistency", "console",
-    "contexts", "discovery", "drill", "eviction", "indirect_access", "last_copy", "member_auth", "migration", "pages",
-    "rdb", "recovery", "redis_cli", "reshard", "restore", "slot_moves", "tls", "torture", "vector",
-}
+TESTS = pathlib.Path(__file__).resolve().parents[1]
+# They start first, so that no parallel worker is left with one at the end. Each row has one file that keeps a core busy
+# and one that mostly waits. Several busy ones at once would starve their servers' low-priority threads.
+SLOW_FILES = [
+    "modules/test_module_commands.py", "persistence/test_released.py",
+    "regions/test_active_data.py", "cluster/test_last_copy.py",
+    "tools/test_restore.py", "cluster/test_recovery.py",
+    "regions/test_active_faults.py", "cluster/test_combined_faults.py",
+    "migration/test_clusters.py", "sentinel/test_migration.py",
+    "tier/test_tier_routes.py", "docs/test_pages.py",
+    "regions/test_region_faults.py", "console/test_edits.py",
+    "commands/test_contexts.py", "security/test_member_auth.py",
+    "tier/test_tier_disks.py", "console/test_console.py",
+    "regions/test_region_data.py", "console/test_tasks.py",
+    "long/test_torture.py", "sentinel/test_discovery.py",
+    "tier/test_tier_memory.py", "cluster/test_disk_faults.py",
+    "regions/test_active_group.py", "cluster/test_apply.py",
+    "migration/test_restricted.py", "tools/test_drill.py",
+    "memory/test_limits.py", "sentinel/test_watched.py",
+]
 # Prefixes of test ids. Other tests carry the marker themselves.
 PRIVILEGED = ("deploy/test_netns.py", "long/drill_netns.py",
               "deploy/test_docker.py::test_what_is_kept_belongs_to_the_server")
@@ -25,11 +40,19 @@ def is_long_suite(item):
     return not item.path.name.startswith("test_")
 
 
-def is_slow(item):
-    return item.path.stem.removeprefix("test_") in SLOW_FILES
+def start_order(item):
+    file = item.nodeid.partition("::")[0]
+    return SLOW_FILES.index(file) if file in SLOW_FILES else len(SLOW_FILES)
+
+
+def quick_files():
+    """The files that `make test` runs, relative to this directory."""
+    lines = (TESTS / "quick.txt").read_text().splitlines()
+    return [line for line in lines if line and not line.startswith("#")]
 
 
 def pytest_addoption(parser):
+    parser.addoption("--level", choices=["quick", "rest"], help="run only the files in quick.txt, or only the others")
     parser.addoption("--strict-skips", action="store_true", help="fail a test that skips for an unexpected reason")
 
 
@@ -37,11 +60,21 @@ def pytest_configure():
     os.environ["PATH"] += f"{os.pathsep}{sys.prefix}/tools/usr/bin{os.pathsep}{sys.prefix}/helm/bin"
 
 
+def pytest_ignore_collect(collection_path, config):
+    """The other level's files are not even imported, because `make test` does not install their packages."""
+    if config.option.level is None or not collection_path.match("test_*.py"):
+        return None
+    is_quick = str(collection_path.resolve().relative_to(TESTS)) in quick_files()
+    if is_quick != (config.option.level == "quick"):
+        return True
+    return None
+
+
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(items):
-    items.sort(key=is_slow, reverse=True)
+    items.sort(key=start_order)
     for item in items:
-        if is_slow(item):
+        if item.nodeid.startswith(tuple(SLOW_FILES)):
             item.add_marker("slow")
         if item.nodeid.startswith(PRIVILEGED):
             item.add_marker("privileged")

@@ -1,29 +1,46 @@
-//! The order of the checks in `make check` and `make test`.
+//! The stages of `make check`, `make test` and `make test-rest`, in their order.
+//!
+//! `test` and `test_rest` together run every check exactly once.
 
+use crate::process_tests::{self, Level};
 use crate::stages::Stages;
-use crate::{lints, process_tests, rust_tests, tidy};
+use crate::{lints, rust_lints, rust_tests, tidy};
 
-/// Runs the fast checks: format, linters and unit tests.
+/// Runs the linters and the unit tests.
 pub(crate) fn check() -> Result<(), String> {
-    Stages::record(fast_checks)
+    Stages::record(|stages| {
+        linters(stages)?;
+        unit_tests(stages)
+    })
 }
 
-/// Runs every check.
-pub(crate) fn ci() -> Result<(), String> {
+/// Runs the unit tests, and the process tests that cover the most for their time.
+pub(crate) fn test() -> Result<(), String> {
+    Stages::record(|stages| {
+        unit_tests(stages)?;
+        process_tests::run_level(stages, Level::Quick, &["--strict-skips"])
+    })
+}
+
+/// Runs every check that [`test()`] leaves out.
+pub(crate) fn test_rest() -> Result<(), String> {
     Stages::record(|stages| {
         stages.run("licenses, bans and sources", lints::dependencies)?;
         stages.run("no planted bugs in the product", lints::no_plants)?;
-        stages.run("clippy and rustdoc are in effect", rust_tests::check_lints_enabled)?;
-        fast_checks(stages)?;
+        stages.run("workflows", lints::workflows)?;
+        stages.run("clippy and rustdoc are in effect", rust_lints::check_enabled)?;
+        linters(stages)?;
         stages.run("simulator", rust_tests::simulator)?;
-        process_tests::run(stages, &["tests", "--strict-skips"])
+        // Compiles nothing after `make test`.
+        stages.run("build", rust_tests::build_binary)?;
+        process_tests::run_level(stages, Level::Rest, &["--strict-skips"])
     })
 }
 
 /// Builds, then runs the process tests with these pytest arguments.
 pub(crate) fn process_tests(arguments: &[&str]) -> Result<(), String> {
     Stages::record(|stages| {
-        stages.run("build, clippy and rustdoc", rust_tests::build_binary)?;
+        stages.run("build", rust_tests::build_binary)?;
         process_tests::run(stages, arguments)
     })
 }
@@ -38,11 +55,15 @@ pub(crate) fn soak(arguments: &[&str]) -> Result<(), String> {
     })
 }
 
-fn fast_checks(stages: &mut Stages) -> Result<(), String> {
+fn linters(stages: &mut Stages) -> Result<(), String> {
     stages.run("format", lints::format)?;
     stages.run("tidy", tidy::tidy)?;
     stages.run("ruff, mypy and shellcheck", lints::scripts)?;
     stages.run("console", lints::console)?;
-    stages.run("build, clippy and rustdoc", rust_tests::build_tests)?;
+    stages.run("clippy and rustdoc", rust_lints::check_product)
+}
+
+fn unit_tests(stages: &mut Stages) -> Result<(), String> {
+    stages.run("build", rust_tests::build_tests)?;
     stages.run("unit tests", || rust_tests::unit_tests(rust_tests::fixed_seed()?))
 }

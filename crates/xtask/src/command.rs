@@ -12,13 +12,18 @@ pub(crate) fn cargo(arguments: &[&str]) -> Command {
     command
 }
 
-/// A module of the virtual environment, which has the test dependencies.
-pub(crate) fn python_module(name: &str) -> Result<Command, String> {
+/// The Python of the virtual environment, which has the test dependencies.
+pub(crate) fn python() -> Result<Command, String> {
     let python = root().join(".venv/bin/python");
     if !python.exists() {
         return Err("there is no .venv; `make test` creates it".to_owned());
     }
-    let mut command = Command::new(python);
+    Ok(Command::new(python))
+}
+
+/// Runs a module with [`python`].
+pub(crate) fn python_module(name: &str) -> Result<Command, String> {
+    let mut command = python()?;
     command.args(["-m", name]);
     Ok(command)
 }

@@ -21,7 +21,7 @@ pub(crate) fn docs() -> Result<(), String> {
     run(process_tests::pytest()?.arg("tests/docs/test_docs.py").env("UPDATE", "1"))
 }
 
-/// Applies automatic fixes for `ci` failures.
+/// Applies automatic fixes for failed checks.
 pub(crate) fn fix() -> Result<(), String> {
     proto()?;
     let mut clippy = cargo(&["clippy", "--workspace", "--all-targets"]);

@@ -15,6 +15,18 @@ pub(crate) fn dependencies() -> Result<(), String> {
     run(deny.args(["--locked", "check", "licenses", "bans", "sources"]))
 }
 
+/// Checks the GitHub workflows, and the shell commands in them.
+pub(crate) fn workflows() -> Result<(), String> {
+    let workflows = files(".github/workflows", &[".yml"])?;
+    let installed = root().join(".venv/actionlint/bin/actionlint");
+    let program = if installed.exists() { installed } else { "actionlint".into() };
+    // Only conda-forge has it, and `scripts/install.sh` has already said so.
+    if output(Command::new(&program).arg("--version")).is_err() {
+        return Ok(());
+    }
+    run(Command::new(program).args(workflows.iter().map(|file| &file.path)))
+}
+
 /// Checks that no dependency of the product enables the `plants` feature.
 pub(crate) fn no_plants() -> Result<(), String> {
     let tree = ["tree", "--locked", "-p", "slotward", "-e", "normal,features", "-f", "{p} {f}"];

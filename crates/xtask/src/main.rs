@@ -1,11 +1,13 @@
 //! `cargo xtask`: repository checks and code generation.
 //!
-//! `ci` runs every check and writes only build outputs. `tidy` lints the source text. `fix`,
-//! `docs` and `proto` rewrite files. Depends on no workspace crate, so it still works when they do not
-//! build.
+//! `test` and `test-rest` run every check and write only build outputs. `tidy` lints the source text.
+//! `fix`, `docs` and `proto` rewrite files. Depends on no workspace crate, so it still works when they
+//! do not build.
 
+mod budget;
 mod ci;
 mod command;
+mod coverage;
 mod edges;
 mod fix;
 mod functions;
@@ -14,6 +16,7 @@ mod links;
 mod lints;
 mod machines;
 mod process_tests;
+mod rust_lints;
 mod rust_tests;
 mod stages;
 mod tidy;
@@ -27,10 +30,12 @@ Usage: cargo xtask COMMAND
 
   check          format, linters and unit tests
   process-tests  build, then run pytest with the given arguments
-  ci             every check, as `make test` runs it
+  test           unit tests and the quick process tests
+  test-rest      every other check: linters, simulator, remaining process tests
+  coverage       line coverage of both levels of tests
   soak           every test, with random seeds and real timing
   sim            simulate the control plane (`cargo xtask sim --help`)
-  tidy           crate edges, module headers, function lengths, links
+  tidy           crate edges, module headers, function lengths, links, number of crates
   docs           regenerate the generated pages
   proto          regenerate the code of the gRPC protocols
   fix            format, apply clippy's fixes, regenerate code and pages
@@ -43,7 +48,9 @@ fn main() -> ExitCode {
     let result = match command.as_str() {
         "check" => ci::check(),
         "process-tests" => ci::process_tests(&arguments),
-        "ci" => ci::ci(),
+        "test" => ci::test(),
+        "test-rest" => ci::test_rest(),
+        "coverage" => coverage::coverage(),
         "soak" => ci::soak(&arguments),
         "sim" => simulate(&arguments),
         "tidy" => tidy::tidy(),

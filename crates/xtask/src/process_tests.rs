@@ -10,6 +10,22 @@ use crate::walk::root;
 /// pytest's exit status if its arguments select no test.
 const NO_TESTS: i32 = 5;
 
+/// One of the two parts of the process tests. `tests/quick.txt` divides them.
+#[derive(Clone, Copy)]
+pub(crate) enum Level {
+    Quick,
+    Rest,
+}
+
+/// Runs the tests of one level with these pytest options.
+pub(crate) fn run_level(stages: &mut Stages, level: Level, options: &[&str]) -> Result<(), String> {
+    let level = match level {
+        Level::Quick => "--level=quick",
+        Level::Rest => "--level=rest",
+    };
+    run(stages, &[&["tests", level], options].concat())
+}
+
 /// Runs both passes with these pytest arguments. A failure in the first does not skip the second.
 pub(crate) fn run(stages: &mut Stages, arguments: &[&str]) -> Result<(), String> {
     let (markers, arguments) = split_markers(arguments);
@@ -61,9 +77,9 @@ fn split_markers<'a>(arguments: &[&'a str]) -> (Option<&'a str>, Vec<&'a str>) {
 
 fn worker_count(arguments: &[&str]) -> usize {
     let cores = thread::available_parallelism().map_or(2, usize::from);
-    // A test waits for part of its time, which another can use if the leases are long enough. With
-    // even more workers, the heartbeats of their clusters would take most of the CPU time.
-    let workers = if arguments.contains(&"--real-timing") { cores } else { cores * 3 / 2 };
+    // A test waits for about half of its time, which another can use if the leases are long enough.
+    // With even more workers, the servers' low-priority threads would starve.
+    let workers = if arguments.contains(&"--real-timing") { cores } else { cores * 2 };
     workers.min(8)
 }
 

@@ -1,31 +1,32 @@
-//! Builds and tests the workspace. One build serves clippy, rustdoc, the unit tests and the process
-//! tests, so all commands here select the same packages and features.
+//! Builds and tests the workspace. One build serves the unit tests and the process tests, so all
+//! commands here select the same packages and features.
 
+use std::env;
 use std::hash::{BuildHasher, RandomState};
-use std::path::PathBuf;
 use std::process::Command;
-use std::{env, fs};
 
 use crate::command::{cargo, output, run};
-use crate::walk::root;
+use crate::rust_lints::with_lints;
 
 /// Every crate but the simulator, whose `plants` feature would otherwise reach the product.
-const PRODUCT: &[&str] = &["--workspace", "--exclude", "slotward-sim"];
+pub(crate) const PRODUCT: &[&str] = &["--workspace", "--exclude", "slotward-sim"];
 
-/// All targets, in two builds. The server is compiled once in each: without optimization for its own
-/// unit tests, which takes a third of the time, and with it for the binary.
-const TARGET_SETS: [&[&str]; 2] = [
-    &["--lib", "--config", "profile.dev.package.slotward-server.opt-level=0"],
-    &["--bins", "--test", "*", "--examples"],
+/// The simulator's tests.
+pub(crate) const SIMULATOR: &[&str] = &["-p", "slotward-sim", "--lib", "--bins", "--tests"];
+
+/// All tests, in two builds. The server and the sentinel are compiled in each: without optimization
+/// for their own unit tests, which takes a third of the time, and with it for the binary.
+pub(crate) const TARGET_SETS: [&[&str]; 2] = [
+    &[
+        "--lib",
+        "--config=profile.dev.package.slotward-sentinel.opt-level=0",
+        "--config=profile.dev.package.slotward-server.opt-level=0",
+    ],
+    &["--bins", "--test", "*"],
 ];
 
-/// Makes clippy deny warnings, as `cargo clippy -- -D warnings` would. Cargo must see this variable
-/// too: it compares the value with the one that clippy saw, and would otherwise always rebuild.
-const DENY_WARNINGS: (&str, &str) =
-    ("CLIPPY_ARGS", "-D__CLIPPY_HACKERY__warnings__CLIPPY_HACKERY__");
-
 /// The variable from which proptest takes its seed.
-const SEED_VARIABLE: &str = "PROPTEST_RNG_SEED";
+pub(crate) const SEED_VARIABLE: &str = "PROPTEST_RNG_SEED";
 
 /// The seed of the property tests, unless the environment has one. A run that fails then fails
 /// because of the change under test.
@@ -41,14 +42,14 @@ pub(crate) fn random_seed() -> u64 {
 /// Builds the unit tests, and the binary for the process tests.
 pub(crate) fn build_tests() -> Result<(), String> {
     for targets in TARGET_SETS {
-        run(linted(&["test", "--no-run"]).args(PRODUCT).args(targets))?;
+        run(cargo(&["test", "--locked", "--no-run"]).args(PRODUCT).args(targets))?;
     }
     Ok(())
 }
 
 /// Builds only the binary. Naming a test selects the features of [`build_tests`].
 pub(crate) fn build_binary() -> Result<(), String> {
-    run(linted(&["build", "--bin", "slotward", "--test", "names"]).args(PRODUCT))
+    run(cargo(&["build", "--locked", "--bin", "slotward", "--test", "names"]).args(PRODUCT))
 }
 
 pub(crate) fn unit_tests(seed: u64) -> Result<(), String> {
@@ -61,53 +62,21 @@ pub(crate) fn unit_tests(seed: u64) -> Result<(), String> {
     result
 }
 
+/// No other build has the `plants` feature, so this one also lints the code behind it.
 pub(crate) fn simulator() -> Result<(), String> {
-    run(test_runner().args(["-p", "slotward-sim", "--lib", "--bins", "--tests"]))
+    run(with_lints(&mut test_runner()).args(SIMULATOR))
 }
 
 /// Runs the tests that compare generated pages, and makes them write the pages instead.
 pub(crate) fn update_pages() -> Result<(), String> {
-    run(linted(&["test", "--test", "docs"]).args(PRODUCT).env("UPDATE", "1"))
-}
-
-/// Verifies that the compiler wrapper works, with one file that each of its tools must reject.
-pub(crate) fn check_lints_enabled() -> Result<(), String> {
-    let folder = root().join("target/lint-samples");
-    let source = folder.join("src/lib.rs");
-    for (tool, code, message) in [
-        ("clippy", "pub fn sample(list: &[u8]) -> bool { list.len() == 0 }", "is_empty"),
-        ("rustdoc", "/// See [`Absent`].\npub fn sample() {}", "unresolved link"),
-    ] {
-        fs::create_dir_all(folder.join("src"))
-            .and_then(|()| fs::write(&source, code))
-            .map_err(|error| format!("{}: {error}", source.display()))?;
-        let mut compile = Command::new(wrapper());
-        compile.envs([DENY_WARNINGS]);
-        compile.args(["rustc", "--crate-type", "lib", "--emit=metadata", "--out-dir"]);
-        match output(compile.arg(&folder).arg(&source)) {
-            Err(error) if error.contains(message) => {}
-            outcome => return Err(format!("{tool} did not reject a faulty file: {outcome:?}")),
-        }
-    }
-    Ok(())
+    run(cargo(&["test", "--locked", "--test", "docs"]).args(PRODUCT).env("UPDATE", "1"))
 }
 
 /// nextest if it is installed, because it runs the tests of all crates in parallel.
-fn test_runner() -> Command {
+pub(crate) fn test_runner() -> Command {
     if output(&mut cargo(&["nextest", "--version"])).is_ok() {
-        linted(&["nextest", "run", "--no-fail-fast", "--status-level", "slow"])
+        cargo(&["nextest", "run", "--locked", "--no-fail-fast", "--status-level", "slow"])
     } else {
-        linted(&["test", "--no-fail-fast"])
+        cargo(&["test", "--locked", "--no-fail-fast"])
     }
-}
-
-/// A Cargo command that runs clippy and rustdoc on each of our crates that it compiles.
-fn linted(arguments: &[&str]) -> Command {
-    let mut command = cargo(arguments);
-    command.arg("--locked").env("RUSTC_WORKSPACE_WRAPPER", wrapper()).envs([DENY_WARNINGS]);
-    command
-}
-
-fn wrapper() -> PathBuf {
-    root().join("scripts/compile-and-lint.sh")
 }

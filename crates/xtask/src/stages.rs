@@ -1,5 +1,6 @@
 //! Announces and times the stages of a run.
 
+use std::fs;
 use std::io::Write;
 use std::time::{Duration, Instant};
 
@@ -12,6 +13,7 @@ pub(crate) struct Stages {
 struct Stage {
     name: String,
     elapsed: Duration,
+    cpu_time: Duration,
     has_passed: bool,
 }
 
@@ -34,24 +36,40 @@ impl Stages {
     ) -> Result<(), String> {
         let _ = writeln!(std::io::stderr(), "== {name}");
         let started = Instant::now();
+        let cpu_time_before = cpu_time_of_children();
         let result = run();
         self.finished.push(Stage {
             name: name.to_owned(),
             elapsed: started.elapsed(),
+            cpu_time: cpu_time_of_children().saturating_sub(cpu_time_before),
             has_passed: result.is_ok(),
         });
         result
     }
 
     fn table(&self) -> String {
-        let mut table = "== stages\n".to_owned();
+        let mut table = "== stages\n elapsed       CPU\n".to_owned();
         for stage in &self.finished {
             let outcome = if stage.has_passed { "ok" } else { "FAILED" };
-            table += &format!("{:>6} s  {}: {outcome}\n", stage.elapsed.as_secs(), stage.name);
+            table += &row(stage.elapsed, stage.cpu_time, &format!("{}: {outcome}", stage.name));
         }
-        let total: Duration = self.finished.iter().map(|stage| stage.elapsed).sum();
-        table + &format!("{:>6} s  in total\n", total.as_secs())
+        let elapsed = self.finished.iter().map(|stage| stage.elapsed).sum();
+        let cpu_time = self.finished.iter().map(|stage| stage.cpu_time).sum();
+        table + &row(elapsed, cpu_time, "in total")
     }
+}
+
+fn row(elapsed: Duration, cpu_time: Duration, text: &str) -> String {
+    format!("{:>6} s  {:>6} s  {text}\n", elapsed.as_secs(), cpu_time.as_secs())
+}
+
+/// The CPU time of the programs that have ended, with all that they have waited for.
+fn cpu_time_of_children() -> Duration {
+    let stat = fs::read_to_string("/proc/self/stat").unwrap_or_default();
+    // `cutime` and `cstime` are the 14th and 15th fields after the name, in ticks of 10 ms.
+    let fields = stat.rsplit(')').next().unwrap_or_default().split_whitespace();
+    let ticks: u64 = fields.skip(13).take(2).filter_map(|field| field.parse::<u64>().ok()).sum();
+    Duration::from_millis(ticks * 10)
 }
 
 #[cfg(test)]
@@ -65,8 +83,15 @@ mod tests {
         assert_eq!(stages.run("second", || Err("why".to_owned())), Err("why".to_owned()));
         stages.finished[0].elapsed = Duration::from_secs(61);
         stages.finished[1].elapsed = Duration::from_secs(2);
-        let expected =
-            "== stages\n    61 s  first: ok\n     2 s  second: FAILED\n    63 s  in total\n";
-        assert_eq!(stages.table(), expected);
+        stages.finished[0].cpu_time = Duration::from_secs(120);
+        stages.finished[1].cpu_time = Duration::from_secs(1);
+        let expected = [
+            "== stages",
+            " elapsed       CPU",
+            "    61 s     120 s  first: ok",
+            "     2 s       1 s  second: FAILED",
+            "    63 s     121 s  in total",
+        ];
+        assert_eq!(stages.table().lines().collect::<Vec<_>>(), expected);
     }
 }

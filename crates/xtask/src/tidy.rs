@@ -5,7 +5,7 @@ use std::fs;
 use crate::edges::{CRATES, check_manifest, crate_of};
 use crate::functions;
 use crate::walk::{SourceFile, files, root};
-use crate::{layers, links, machines};
+use crate::{budget, layers, links, machines};
 
 /// Identifiers forbidden in pure crates, with reasons.
 const IMPURE: &[(&str, &str)] = &[
@@ -38,6 +38,7 @@ pub(crate) fn tidy() -> Result<(), String> {
         .chain(sources.iter().flat_map(check_purity))
         .collect();
     errors.extend(unread_settings(&sources));
+    errors.extend(budget::check()?);
     let (page, missing) = machines::generate_page(&sources);
     errors.extend(missing);
     if fs::read_to_string(root().join(machines::PAGE)).ok() != Some(page) {
