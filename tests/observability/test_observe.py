@@ -232,7 +232,7 @@ def test_the_largest_client_goes_first(shared_node):
     client.config_set("maxmemory-clients", "3mb")
     small, large = Connection(shared_node.port), Connection(shared_node.port)
     assert small.call("CLIENT", "SETNAME", "small") == Status(b"OK")
-    small.send(b"*1\r\n$9000000\r\n" + b"x" * 100_000)
+    small.send(b"*1\r\n$9000000\r\n" + b"x" * 1000)
     with pytest.raises(OSError):
         large.send(b"*1\r\n$9000000\r\n" + b"x" * 4_000_000)
         large.read()

@@ -2,6 +2,7 @@
 
 import contextlib
 import dataclasses
+import itertools
 import re
 
 import pytest
@@ -28,13 +29,13 @@ def on_disk(node, client):
     eventually(lambda: not tier_info(node)["queued_bytes"], "the writes")
 
 
-def with_long_ttl(command):
-    """A generated TTL of 1 could end between the calls to two nodes."""
+def with_long_ttl(command, position):
+    """A short TTL could end between the calls to two nodes, and GT or LT compare equal ones by the clock."""
     words = list(command.words)
     for at in range(2, len(words)):
         is_ttl = words[at - 1] in (b"EX", b"PX") or (at == 2 and command.row.name.endswith(("expire", "setex")))
-        if is_ttl and words[at] == b"1":
-            words[at] = b"1000000"
+        if is_ttl and re.fullmatch(rb"[1-9]\d{0,5}", words[at]):
+            words[at] = b"%d" % ((position + 1) * 1_000_000)
     return dataclasses.replace(command, words=words)
 
 
@@ -43,7 +44,7 @@ def test_each_commands_example_gives_the_same_replies(start_node):
     clients = [Client(node) for node in nodes]
     differences = []
     for script in scripts(b"%d:"):
-        for command in map(with_long_ttl, script):
+        for command in map(with_long_ttl, script, itertools.count()):
             expected, reply = (client.run(command) for client in clients)
             if reply != expected and not VOLATILE.search(command.row.name):
                 differences.append((command, expected, reply))
