@@ -114,7 +114,7 @@ growth: bench-growth
 # Long suites
 
 conformance: build test-tools
-	$(PYTHON) -m conformance.runner $(ARGS)
+	$(PYTHON) -m conformance.runner --seed $(or $(SEED),1) $(ARGS)
 
 torture: build test-tools
 	$(PYTHON) -m long.torture --record --minutes $(or $(MINUTES),30) --seed $(or $(SEED),1) $(ARGS)

@@ -64,6 +64,15 @@ def covered_lines(directory: Path, programs: list[Path]) -> set[Line]:
     return set(map(sys.intern, saved.read_text().splitlines()))
 
 
+def product_lines(directory: Path, binary: Path) -> set[Line]:
+    """All lines of the binary. They are saved too, because the next build replaces it."""
+    saved = directory / "product.txt"
+    if not saved.exists():
+        any_profile = next((directory / "process").rglob("*.profraw"))
+        saved.write_text("".join(f"{line}\n" for line in line_counts([any_profile], [binary])))
+    return set(saved.read_text().splitlines())
+
+
 def built_programs(directory: Path) -> list[Path]:
     """The programs in Cargo's messages."""
     messages = map(json.loads, (directory / "artifacts.jsonl").read_text().splitlines())
@@ -107,7 +116,7 @@ def main() -> None:
     directory = Path(sys.argv[1])
     unit_programs = built_programs(directory / "unit")
     binary = next(program for program in unit_programs if program.name == "slotward")
-    product = set(line_counts([next((directory / "process").rglob("*.profraw"))], [binary]))
+    product = product_lines(directory, binary)
     by_unit_tests = covered_lines(directory / "unit", unit_programs) & product
     by_simulator = covered_lines(directory / "simulator", built_programs(directory / "simulator")) & product
     files = read_test_files(directory / "process", binary)

@@ -71,6 +71,7 @@ need_test() {
 }
 
 need_test_all() {
+    need git git
     need node nodejs
     need npm npm
     need ip iproute2

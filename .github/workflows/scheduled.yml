@@ -57,8 +57,8 @@ jobs:
           make -C "$RUNNER_TEMP/release" build
           echo "OLD=$RUNNER_TEMP/release/target/release/slotward" >>"$GITHUB_ENV"
 
-      # Each run tries other seeds.
-      - run: make ${{ matrix.target }} SEED=${{ github.run_number }}
+      # Each run tries other seeds. A suite may count up from its first.
+      - run: make ${{ matrix.target }} SEED=${{ github.run_number }}00
 
       - name: Keep the inputs that crashed a fuzzer
         if: failure() && matrix.target == 'fuzz'

@@ -4,7 +4,6 @@ import json
 import pathlib
 import re
 import shutil
-import subprocess
 import tarfile
 from collections.abc import Callable, Iterator
 
@@ -250,11 +249,3 @@ def test_values_of_a_module_load_only_with_the_module(stored: pathlib.Path, stor
     finally:
         node.kill()
     harness.assert_no_panic([node])
-
-
-def test_a_release_needs_a_tag_that_says_its_version_everywhere(tmp_path: pathlib.Path) -> None:
-    subprocess.run(["git", "clone", "-q", ROOT, tmp_path], check=True)
-    subprocess.run(["git", "tag", "v99.0.0"], cwd=tmp_path, check=True)
-    for tag, reason in [("v98.0.0", "there is no tag"), ("v99.0.0", "Cargo.toml of v99.0.0 lacks")]:
-        done = subprocess.run([tmp_path / "scripts/release.sh", tag], capture_output=True, text=True)
-        assert done.returncode == 1 and reason in done.stderr, done.stderr

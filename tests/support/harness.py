@@ -91,7 +91,7 @@ def free_port():
             port = _next_port = _next_port + 1 if _next_port < 21000 else 11000
         # The data directories of released versions have fixed ports from 23000 on.
         is_ours = port % 1000 * _workers // 1000 == _worker % _workers and port // 1000 != 13
-        if is_ours and all(_is_free(port + offset) for offset in (0, 1000, 2000, 10000)):
+        if is_ours and all(_is_free(port + offset) for offset in (0, 400, 600, 1000, 2000, 10000)):
             return port
 
 
