@@ -183,7 +183,7 @@ cargo_deny() {
 actionlint_tool() {
     if command -v actionlint >/dev/null 2>&1 || [ -x .venv/actionlint/bin/actionlint ]; then return; fi
     if ! command -v micromamba >/dev/null 2>&1; then
-        say "the workflows will not be checked: install actionlint or micromamba"
+        say "make test-all will fail: install actionlint or micromamba"
         return
     fi
     say "installing actionlint"

@@ -20,10 +20,6 @@ pub(crate) fn workflows() -> Result<(), String> {
     let workflows = files(".github/workflows", &[".yml"])?;
     let installed = root().join(".venv/actionlint/bin/actionlint");
     let program = if installed.exists() { installed } else { "actionlint".into() };
-    // Only conda-forge has it, and `scripts/install.sh` has already said so.
-    if output(Command::new(&program).arg("--version")).is_err() {
-        return Ok(());
-    }
     run(Command::new(program).args(workflows.iter().map(|file| &file.path)))
 }
 
