@@ -137,11 +137,3 @@ def small_cluster(folder):
     """Three masters and one sentinel, for one test."""
     with small.running(small.cluster(folder)) as cluster:
         yield cluster
-
-
-@pytest.fixture(scope="module")
-def shared_small_cluster(tmp_path_factory):
-    """Three masters and one sentinel, for tests that leave them healthy."""
-    folder = tmp_path_factory.mktemp("cluster")
-    with small.running(small.cluster(folder, "--enable-debug-command", "yes")) as cluster:
-        yield cluster
