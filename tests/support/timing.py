@@ -16,6 +16,8 @@ RELAXED = {
     "SLOTWARD_DOWN_AFTER_MS": "7000",
     # A write must be able to wait until a silent replica has left the in-sync set.
     "SLOTWARD_INSYNC_TIMEOUT": "15000",
+    # A shorter one would remove that replica before `down-after-ms`.
+    "SLOTWARD_REPL_MAX_LAG": "15",
     # A stall would otherwise cut a query short.
     "SLOTWARD_SEARCH_TIMEOUT": "30000",
     "SLOTWARD_HEARTBEAT_MS": "250",

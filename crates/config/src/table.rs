@@ -631,8 +631,12 @@ settings! {
         row(Int(1, INT)).alias(&["repl-ping-slave-period"]);
     /// Idle timeout of the replication link, in seconds.
     repl_timeout: u64 = "repl-timeout", "60" => row(Int(1, INT));
-    /// Size of the replication backlog for partial resyncs.
-    repl_backlog_size: u64 = "repl-backlog-size", "1mb" => row(Memory(1, MAX));
+    /// Slow down writers while a replica falls behind, so that it needs no full sync.
+    repl_throttle: bool = "repl-throttle", "yes" => row(Bool);
+    /// Seconds of writes that a replica may lack, and that a failover may lose; 0 is unlimited.
+    repl_max_lag: u64 = "repl-max-lag", "5" => row(Int(0, INT));
+    /// Size of the backlog for partial resyncs; 0 is 2 % of `maxmemory`, or 10 MB without one.
+    repl_backlog_size: u64 = "repl-backlog-size", "0" => row(Memory(0, MAX));
     /// Seconds after which the backlog is freed when no replica is left.
     repl_backlog_ttl: u64 = "repl-backlog-ttl", "3600" => row(Int(0, MAX));
     /// Collect small writes to replicas into fewer packets.
@@ -643,9 +647,9 @@ settings! {
     repl_diskless_sync_delay: u64 = "repl-diskless-sync-delay", "5" => row(Int(0, INT));
     /// Number of waiting replicas that starts a full sync without further delay.
     repl_diskless_sync_max_replicas: u32 = "repl-diskless-sync-max-replicas", "0" => row(Int(0, INT));
-    /// Snapshot load mode of a replica; Slotward keeps the old data until the load completes.
-    repl_diskless_load: &'static str = "repl-diskless-load", "disabled" =>
-        row(Choice(&["disabled", "on-empty-db", "swapdb", "flushdb", "flush-before-load"])).stored();
+    /// How a replica loads a full sync; `auto` uses the disk if two data sets may not fit in memory.
+    repl_diskless_load: &'static str = "repl-diskless-load", "auto" =>
+        row(Choice(&["auto", "disabled", "on-empty-db", "swapdb", "flushdb", "flush-before-load"]));
     /// Send the snapshot on a separate connection; Slotward's replicas never block each other.
     dual_channel_replication_enabled: bool = "dual-channel-replication-enabled", "no" =>
         row(Bool).alias(&["repl-rdb-channel"]).stored();

@@ -173,6 +173,7 @@ pub(crate) static FIELDS: &[Field] = &[
     gauge("migrate_cached_sockets", "redis_migrate_cached_sockets_total", "Connections cached for MIGRATE."),
     gauge("slave_expires_tracked_keys", "redis_slave_expires_tracked_keys", "Keys with a TTL that clients wrote to a replica."),
     counter("slotward_throttled_writes", "slotward_throttled_writes_total", "Times that a writer was delayed to stay within maxmemory."),
+    counter("slotward_repl_throttled_writes", "slotward_repl_throttled_writes_total", "Times that a writer was delayed because a replica was behind."),
     gauge("active_defrag_hits", "redis_defrag_hits", "Values moved by defragmentation."),
     gauge("active_defrag_misses", "redis_defrag_misses", "Values skipped by defragmentation."),
     gauge("active_defrag_key_hits", "redis_defrag_key_hits", "Keys moved by defragmentation."),

@@ -16,11 +16,13 @@ mod freshness;
 mod handshake;
 mod history;
 mod log;
+mod pacer;
 mod payload;
 mod peer;
 mod reader;
 mod sequence;
 mod stream;
+mod timeline;
 
 pub use attachment::{attachment_command, attachment_unit, attachments, encode_transaction};
 pub use batch::{Batch, Target};
@@ -30,6 +32,7 @@ pub use freshness::Freshness;
 pub use handshake::{Handshake, HandshakeError, HandshakeParams, Identities, Member, SyncGrant};
 pub use history::{History, Resume};
 pub use log::{Boundary, Frame, Log, LogStatus, Retention, StreamPoint};
+pub use pacer::{Pacer, PacerLimits};
 pub use payload::{
     BadFrame, Framing, LinkDecoder, LinkEvent, Payload, PayloadProgress, STREAM_FRAME_HEADER_BYTES,
     begin_stream_frame, end_stream_frame, push_ack_request_frame, push_stamp_frame,
@@ -38,3 +41,4 @@ pub use peer::{Peer, RdbFilter, Replconf, parse_psync};
 pub use reader::{LogReader, ReaderHandle, ReaderLost};
 pub use sequence::Sequence;
 pub use stream::{SLOT_MOVE_MARK, StreamError, StreamLimits, StreamParser, Unit, Units};
+pub use timeline::Timeline;

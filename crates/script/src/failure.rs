@@ -167,6 +167,7 @@ pub(crate) unsafe fn record(shared: *mut Shared, status: c_int) {
             let text =
                 (*shared).error_message(&format!("not enough memory ({MEMORY_SETTINGS})"), "");
             (*shared).outcome = ScriptOutcome::Failed { text, is_counted: false };
+            (*shared).is_out_of_memory = matches!((*shared).job, Job::Call { .. });
         }
     }
 }

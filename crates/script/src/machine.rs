@@ -126,6 +126,8 @@ pub(crate) struct Shared {
     /// A script has changed a function's environment with `setfenv`, possibly its own.
     pub(crate) has_called_setfenv: bool,
     pub(crate) is_killed: bool,
+    /// The last job has failed at the interpreter's memory limit.
+    pub(crate) is_out_of_memory: bool,
     pub(crate) outcome: ScriptOutcome,
     /// Functions that a library has registered so far.
     pub(crate) pending_functions: Option<Vec<LoadedFunction>>,
@@ -287,6 +289,7 @@ impl Machine {
             is_compiling: false,
             has_called_setfenv: false,
             is_killed: false,
+            is_out_of_memory: false,
             outcome: ScriptOutcome::Replied,
             pending_functions: None,
             rng_state: seed,
@@ -630,6 +633,13 @@ impl Machine {
         assert!(!self.is_busy, "the script is still running");
         // SAFETY: access to `Shared` is exclusive while no script runs.
         unsafe { std::mem::replace(&mut (*self.shared).outcome, ScriptOutcome::Replied) }
+    }
+
+    /// Whether a script has failed at the interpreter's memory limit since the last call.
+    pub fn take_out_of_memory(&mut self) -> bool {
+        assert!(!self.is_busy, "the script is still running");
+        // SAFETY: access to `Shared` is exclusive while no script runs.
+        unsafe { std::mem::take(&mut (*self.shared).is_out_of_memory) }
     }
 
     /// The interpreter's memory usage in bytes.

@@ -20,6 +20,7 @@ mod replication;
 mod run;
 mod search;
 mod services;
+mod stop;
 mod timers;
 mod watchdog;
 

@@ -3,14 +3,12 @@
 use std::fs;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::Context;
 use slotward_config::{Config, Settings};
 use slotward_system::PidFile;
 use slotward_topology::{SlotMap, Topology};
-use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::mpsc;
 
 use crate::cluster::control::SentinelGroup;
@@ -21,20 +19,17 @@ use crate::connections::listen::{self, Listener};
 use crate::connections::worker;
 use crate::execution::command_table::CommandTable;
 use crate::execution::{defrag, expiry, tier};
-use crate::node::shutdown::ShutdownOptions;
 use crate::node::{Host, Node, NodeParams};
 use crate::persistence::{aof, dir_lock, encryption, loading, saves};
 use crate::platform::{clock, descriptors, machine, memory, threads};
 use crate::search;
 use crate::services::release_marker;
 use crate::services::tier::Tier;
+use crate::stop::{Exit, Signals, wait_for_shutdown};
 use crate::{VERSION, http, replication, timers};
 
 /// The time at startup during which connections wait in the backlog instead of getting `LOADING`.
 const LOADING_GRACE: Duration = Duration::from_millis(50);
-
-/// The polling interval while `DEBUG PAUSE-CRON` is active.
-const PAUSE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Runs a data node until a signal or `SHUTDOWN` stops it. `config_file` is empty if there is none.
 /// `ready` is called once clients are served.
@@ -94,7 +89,7 @@ pub fn run(
     listen::serve(&node, listeners)?;
     tracing::info!("Ready to accept connections tcp (port {port}, {workers} workers)");
     ready();
-    runtime.block_on(wait_for_shutdown(&node, &mut signals))?;
+    let exit = runtime.block_on(wait_for_shutdown(&node, &mut signals));
     crate::persistence::disk_monitor::guard_exit(&node);
     node.cluster.sentinel_host.stop();
     node.process.shutdown.begin();
@@ -104,12 +99,19 @@ pub fn run(
     }
     aof::finish(&node);
     crate::regions::finish(&node);
-    slotward_modules::loaded().into_iter().for_each(slotward_modules::Module::shut_down);
+    // An unfinished command of a module still holds the module's lock.
+    if !node.barrier.has_long_guards() {
+        slotward_modules::loaded().into_iter().for_each(slotward_modules::Module::shut_down);
+    }
     node.network.listen_sockets.remove_unix();
     node.tier().into_iter().for_each(Tier::remove_file);
     drop(pid_file);
     tracing::warn!("Slotward is now ready to exit, bye bye...");
     node.process.shutdown.leak_connections();
+    anyhow::ensure!(
+        exit == Exit::Complete,
+        "a script did not end, so the writes since the last snapshot were not saved"
+    );
     Ok(())
 }
 
@@ -278,97 +280,4 @@ async fn load_data(
 fn exit_while_loading(signal: &str) -> AfterLoad {
     tracing::warn!("Received {signal} while loading: exiting now...");
     AfterLoad::Exit
-}
-
-/// Waits for a signal or `SHUTDOWN`, then leaves the shard gracefully and saves the data. A second
-/// request, or SIGINT after a signal, skips the wait for leaving the shard.
-async fn wait_for_shutdown(node: &Arc<Node>, signals: &mut Signals) -> anyhow::Result<()> {
-    loop {
-        tokio::select! {
-            name = signals.next() => {
-                tracing::warn!("Received {name} scheduling shutdown...");
-                node.process.shutdown.request(shutdown_options(&node.live.load().settings, name));
-            }
-            () = node.process.shutdown.requested() => {}
-        }
-        let drain = async {
-            while node.process.timers_paused.load(Ordering::Relaxed) {
-                tokio::time::sleep(PAUSE_POLL_INTERVAL).await;
-            }
-            replication::drain_for_shutdown(node, control::stop(node)).await;
-        };
-        let cancelled = tokio::select! {
-            () = drain => false,
-            () = node.process.shutdown.immediate_requested() => false,
-            name = signals.next_interrupt() => {
-                tracing::warn!("Received {name} while shutting down: no longer waiting for replicas");
-                false
-            }
-            () = node.process.shutdown.cancelled() => true,
-        };
-        if !cancelled {
-            replication::report_lag(node);
-        }
-        if cancelled {
-            tracing::warn!("Shutdown manually aborted.");
-        } else if aof::may_shut_down(node, node.process.shutdown.options())
-            && saves::save_on_shutdown(node, node.process.shutdown.options()).await
-        {
-            return Ok(());
-        } else {
-            tracing::warn!(
-                "Errors trying to shut down the server. Check the logs for more information."
-            );
-            node.process.shutdown.fail();
-        }
-        replication::cancel_drain(node);
-        control::cancel_stop(node);
-    }
-}
-
-/// The shutdown options configured for this signal.
-fn shutdown_options(settings: &Settings, signal: &str) -> ShutdownOptions {
-    let configured = match signal {
-        "SIGINT" => settings.shutdown_on_sigint,
-        _ => settings.shutdown_on_sigterm,
-    };
-    ShutdownOptions { now: configured.now, save: configured.save, force: configured.force }
-}
-
-/// The termination signals.
-struct Signals {
-    terminate: Signal,
-    interrupt: Signal,
-    /// Catches SIGXFSZ, so that exceeding the file size limit fails the write instead of killing
-    /// the process.
-    _file_size: Signal,
-}
-
-impl Signals {
-    fn new() -> std::io::Result<Signals> {
-        Ok(Signals {
-            terminate: signal(SignalKind::terminate())?,
-            interrupt: signal(SignalKind::interrupt())?,
-            _file_size: signal(SignalKind::from_raw(libc::SIGXFSZ))?,
-        })
-    }
-
-    /// Waits for SIGINT, which forces an immediate shutdown. Repeated SIGTERMs are ignored, since
-    /// supervisors send them automatically.
-    async fn next_interrupt(&mut self) -> &'static str {
-        loop {
-            match self.next().await {
-                "SIGTERM" => tracing::warn!("Received SIGTERM again: shutdown already in progress"),
-                name => return name,
-            }
-        }
-    }
-
-    /// Waits for the next signal and returns its name.
-    async fn next(&mut self) -> &'static str {
-        tokio::select! {
-            _ = self.terminate.recv() => "SIGTERM",
-            _ = self.interrupt.recv() => "SIGINT",
-        }
-    }
 }

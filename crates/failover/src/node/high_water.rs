@@ -42,6 +42,11 @@ impl HighWater {
         }
     }
 
+    /// The epoch whose acknowledgements count.
+    pub fn epoch(&self) -> Epoch {
+        self.epoch
+    }
+
     /// The replicas whose acknowledgements are required.
     pub fn required_replicas(&self) -> &[Member] {
         &self.required_replicas

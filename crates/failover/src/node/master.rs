@@ -369,7 +369,7 @@ impl Mastership {
         now: Millis,
         topology: &Topology,
         shard: &Shard,
-        DataPlane { in_sync, cannot_persist, .. }: DataPlane,
+        DataPlane { in_sync, cannot_persist, lag_max, .. }: DataPlane,
     ) -> BTreeSet<Member> {
         // A predecessor whose final offset is exact handed over and will reconnect shortly.
         // Otherwise the predecessor has failed.
@@ -377,14 +377,17 @@ impl Mastership {
         let grace = |takeover: &PromotionRecord| {
             if takeover.cut.exact { ack_timeout(topology) } else { Millis(0) }
         };
+        // The rest of the time is for committing the removal.
+        let down_after = topology.timing.down_after;
+        let silence_max = lag_max.map_or(down_after, |lag| down_after.min(Millis(lag.0 * 3 / 4)));
         let should_keep = |member: &Member| {
             let is_registered =
                 topology.nodes.get(&member.node).is_some_and(|n| n.member() == *member);
             let (last, timeout) = match self.replicas.get(member) {
-                Some(progress) => (progress.last_healthy(in_sync), topology.timing.down_after),
+                Some(progress) => (progress.last_healthy(in_sync), silence_max),
                 None => {
                     let deposed = deposed.filter(|takeover| takeover.from == *member);
-                    (self.started_at, deposed.map_or(topology.timing.down_after, grace))
+                    (self.started_at, deposed.map_or(silence_max, grace))
                 }
             };
             *member == self.me || (is_registered && (cannot_persist || now.since(last) < timeout))

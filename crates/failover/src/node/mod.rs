@@ -250,4 +250,7 @@ pub struct DataPlane {
     pub disk: DiskStatus,
     /// Whether the node, as master, refuses writes because it cannot persist them.
     pub cannot_persist: bool,
+    /// The time after which writes wait for a silent member of the in-sync set, if they ever do. The
+    /// member is removed before that, even if `down_after` is longer.
+    pub lag_max: Option<Millis>,
 }

@@ -12,12 +12,17 @@ use tokio::sync::oneshot;
 use crate::execution::call::{CommandResult, NodeCall};
 use crate::node::Node;
 use crate::persistence::load::{self, ExpiredKeyPolicy, LoadError, LoadProgress};
-use crate::platform::clock;
+use crate::platform::{clock, memory};
 use crate::services::pause::Paused;
+use crate::services::regions::Mode;
 use crate::{execution::script, persistence::saves};
 
 /// Maximum time that a reload pauses other clients.
 const RELOAD_PAUSE_MAX: Duration = Duration::from_secs(3600);
+const NO_ROOM: CmdError = CmdError::text(
+    "OOM DEBUG RELOAD has no memory for a second copy of the data. It needs none on a master without \
+     slot moves or a second region, unless NOSAVE is given.",
+);
 /// Keys created between two yields.
 const KEYS_PER_TURN: i64 = 256;
 
@@ -41,19 +46,45 @@ pub(super) async fn reload(call: &mut NodeCall<'_>) -> CommandResult {
     }
     let node = call.node.clone();
     let _pause = PauseGuard::new(&node).await;
+    // A file that was just saved has the same keys, so it can overwrite them one by one.
+    let is_in_place = flush && !has_room_for_a_copy(&node);
+    if is_in_place && !(save && is_only_writer(&node)) {
+        return Err(NO_ROOM);
+    }
     let saved_offset = save.then(|| node.replication.last_write_offset());
     if save {
         saves::save(&node).await.map_err(|error| CmdError::Other(error.into()))?;
     }
+    // No role change, slot move or snapshot can start meanwhile.
+    let _long_guard = is_in_place.then(|| call.worker.long_guard());
+    if is_in_place
+        && !(is_only_writer(&node) && saved_offset == Some(node.replication.last_write_offset()))
+    {
+        return Err(NO_ROOM);
+    }
     let load_error = |error: String| {
         CmdError::Other(format!("ERR Error trying to load the RDB dump: {error}").into())
     };
-    let functions = load_snapshot(&node, flush, saved_offset)
+    let functions = load_snapshot(&node, flush && !is_in_place, saved_offset)
         .await
         .map_err(|error| load_error(error.to_string()))?;
     script::reload_functions(call.worker, &functions, (flush, merge)).map_err(load_error)?;
     call.reply.ok();
     Ok(())
+}
+
+/// Whether a second copy of the data fits in memory. A tier makes room by moving values to its disk.
+fn has_room_for_a_copy(node: &Node) -> bool {
+    node.tier().is_some()
+        || memory::allocated() + node.keyspace.memory_used()
+            <= load::swap_ceiling(&node.live.load())
+}
+
+/// Whether only clients change the data, so that a pause stops all writes.
+fn is_only_writer(node: &Node) -> bool {
+    node.role.load().is_master()
+        && node.regions.gate().mode() == Mode::Off
+        && node.cluster.slot_map.load().topology().moves.running.is_empty()
 }
 
 /// Pauses data commands until dropped.

@@ -559,7 +559,10 @@ const LOADING: &[Field] = &[
 
 const PERSISTENCE: &[Field] = &[
     ("loading", |info| Value::from(info.node.persistence.loading.is_active())),
-    ("async_loading", |info| Value::from(info.node.replication.is_syncing())),
+    ("async_loading", |info| {
+        let is_serving = !info.node.persistence.loading.is_active();
+        Value::from(info.node.replication.is_syncing() && is_serving)
+    }),
     ("current_cow_peak", |info| {
         active_save_field(info, |save| count(&save.progress.cow_bytes)).unwrap_or(0.into())
     }),
@@ -661,6 +664,7 @@ const STATS: &[Field] = &[
     }),
     ("current_eviction_exceeded_time", |info| info.node.stats.current_over_limit_ms().into()),
     ("slotward_throttled_writes", |info| count(&info.node.stats.shared.throttled_writes)),
+    ("slotward_repl_throttled_writes", |info| count(&info.node.stats.shared.repl_throttled_writes)),
     ("keyspace_hits", |info| info.totals().hits.into()),
     ("keyspace_misses", |info| info.totals().misses.into()),
     ("pubsub_channels", |info| info.node.pubsub.count(Scope::Channel).into()),

@@ -1,6 +1,8 @@
 //! Commands on whole databases. They iterate slot by slot, or act atomically under the worker
 //! barrier.
 
+use std::iter::once;
+
 use slotward_commands::{AccessScope, Arg, CmdError, Command, Databases, Flags, Group};
 use slotward_keyspace::{Db, DbIndex, DbSet, Locked};
 use slotward_types::{Slot, glob_match};
@@ -207,6 +209,7 @@ fn randomkey<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
         // Retry if the slot holds only expired keys.
         for _ in 0..100 {
             let Some((slot, random)) = random_slot_async(call) else { break };
+            call.extend_locks(once(slot)).await;
             let key = call
                 .in_slot(slot, db, |view, _| {
                     view.expire_due(slot, EXPIRED_PER_SLOT);
@@ -231,6 +234,7 @@ async fn first_live_key(call: &mut NodeCall<'_>) -> Option<Vec<u8>> {
     for slot in Slot::all().skip(first.index()).chain(Slot::all().take(first.index())) {
         let mut cursor = 0;
         let mut found = None;
+        call.extend_locks(once(slot)).await;
         while keyspace.is_slot_used(db, slot) {
             call.in_slot(slot, db, |view, _| {
                 for _ in 0..BUCKETS_PER_LOCK {

@@ -4,6 +4,8 @@
 //! across table resizes, but only in this process, since other processes order their tables
 //! differently.
 
+use std::iter::once;
+
 use slotward_commands::{Access, Arg, CmdError, Command, Flags, Group, KeySpec, parse_integer};
 use slotward_keyspace::DbIndex;
 use slotward_resp::Args;
@@ -183,6 +185,23 @@ fn next_slot(slot: Slot) -> Option<Slot> {
     Slot::new(u64::from(slot.get()) + 1).ok()
 }
 
+/// The first slot with keys at or after `from`. A script keeps the slots on the way locked, so that a
+/// key cannot be renamed into one that it has passed.
+async fn skip_empty_slots(call: &mut NodeCall<'_>, from: Slot) -> Option<Slot> {
+    let mut used_slot = next_visible_slot(call.node, call.conn.db, from);
+    while call.locked.is_some() {
+        let last = used_slot.map_or(Slot::COUNT - 1, Slot::get);
+        let passed = (from.get()..=last).filter_map(|number| Slot::new(number.into()).ok());
+        call.extend_locks(passed).await;
+        // Another client may have changed one of them before it was locked.
+        let confirmed = next_visible_slot(call.node, call.conn.db, from);
+        if std::mem::replace(&mut used_slot, confirmed) == confirmed {
+            break;
+        }
+    }
+    used_slot
+}
+
 fn scan<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
     Box::pin(async move {
         let cursor = parse_cursor(call.arg(1))?;
@@ -193,11 +212,12 @@ fn scan<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
         let mut found = ScanResults::default();
         let cursor = loop {
             if position == 0 {
-                match next_visible_slot(call.node, call.conn.db, slot) {
+                match skip_empty_slots(call, slot).await {
                     Some(used_slot) => slot = used_slot,
                     None => break 0,
                 }
             }
+            call.extend_locks(once(slot)).await;
             let next_position =
                 scan_slot(call, &scan, (slot, position), &mut found, |_| true).await;
             position = next_position.expect("every slot is readable");

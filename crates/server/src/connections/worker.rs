@@ -87,8 +87,13 @@ fn start(
             let mut ring = None;
             let outcome = wants_ring.then(|| Ring::start().map(|new_ring| ring = Some(new_ring)));
             let _sent = started_tx.send(Ok(outcome));
-            run(node, index, inbox, ring).await;
+            run(node.clone(), index, inbox, ring).await;
         });
+        // Dropping a suspended script would unlock its half-written keys, while other threads still
+        // serve clients and take snapshots.
+        if node.barrier.has_long_guards() {
+            std::mem::forget(runtime);
+        }
     })?;
     Ok((thread, started_rx.recv()??))
 }

@@ -53,6 +53,8 @@ pub(crate) struct Admission {
     /// Whether only commands flagged `STALE`, or `LOADING`, are allowed.
     is_stale: bool,
     is_loading: bool,
+    /// A full sync has dropped the data. Commands that need none still run.
+    is_data_dropped: bool,
     /// Whether commands that allocate must first enforce `maxmemory`.
     pub(crate) limits_memory: bool,
     /// Thresholds above which a command is inspected, e.g. for the slow log.
@@ -144,6 +146,7 @@ impl Admission {
             region_refusal,
             is_stale,
             is_loading,
+            is_data_dropped: is_loading && node.persistence.loading.is_data_dropped(),
             log_thresholds: Cell::new(node.observe.thresholds(live.log_thresholds)),
             live,
         }
@@ -184,7 +187,10 @@ impl Admission {
     /// The error reply for a command that touches no data, if it is refused.
     #[inline]
     pub(crate) fn stale_refusal(&self, flags: Flags) -> Option<&'static str> {
-        if self.is_loading && !flags.contains(Flags::LOADING) {
+        if self.is_loading
+            && !flags.contains(Flags::LOADING)
+            && (flags.accesses_data() || !self.is_data_dropped)
+        {
             return Some(LOADING);
         }
         (self.is_stale && !flags.contains(Flags::STALE))

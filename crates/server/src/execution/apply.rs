@@ -33,6 +33,9 @@ use crate::node::live::LiveSettings;
 use crate::platform::clock::{self, Ticks};
 use crate::services::clients::Client;
 
+/// A batch of slow commands lets the thread's other tasks run this often.
+const SLICE_MICROS: f64 = 2000.0;
+
 pub(crate) use parallel::BatchApplier;
 pub(crate) use slot_arguments::deleted_slots;
 pub(crate) use unit_batch::UnitBatch;
@@ -282,6 +285,8 @@ impl<'w> Applier<'w> {
         let worker = self.worker;
         let mut prefetched = 0;
         let mut upcoming = units.clone();
+        let slice_ticks = (SLICE_MICROS * clock::ticks_per_micro()) as u64;
+        let mut slice_start = Ticks::now();
         for unit in units {
             if prefetched == 0 {
                 prefetched = self.prefetch_units(batch, &mut upcoming);
@@ -317,6 +322,13 @@ impl<'w> Applier<'w> {
             }
             self.serve_blocked(&mut locked);
             failures.extend(self.failure.take().map(|error| Failure { unit, error }));
+            drop(locked);
+            if self.last_tick.since(slice_start) > slice_ticks {
+                worker.node.replication.applied_slices.fetch_add(1, Ordering::Relaxed);
+                tokio::task::yield_now().await;
+                slice_start = Ticks::now();
+                self.last_tick = slice_start;
+            }
         }
     }
 

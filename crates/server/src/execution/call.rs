@@ -140,6 +140,24 @@ impl NodeCall<'_> {
         setting == "yes" || (setting == "local" && self.conn.client.is_local())
     }
 
+    /// In a script, adds these slots to its locks. If one is not free, the call asks for it and never
+    /// completes: the script waits for the slot, and then repeats the command.
+    pub(crate) async fn extend_locks(&mut self, slots: impl Iterator<Item = Slot>) {
+        let Some(locked) = &mut self.locked else { return };
+        for slot in slots {
+            if locked.holds(slot) {
+                continue;
+            }
+            match self.node.keyspace.try_lock(slot) {
+                Some(guard) => locked.insert_unordered(guard),
+                None => {
+                    self.effects.need_slot(slot);
+                    std::future::pending::<()>().await;
+                }
+            }
+        }
+    }
+
     /// Locks a slot and runs `work` on one of its databases.
     pub(crate) async fn in_slot<R>(
         &mut self,
@@ -245,6 +263,8 @@ pub(crate) struct CommandInfo {
     /// Whether the command may edit or move a value, rather than only replace it, delete it or
     /// change its TTL.
     pub(crate) edits_values: bool,
+    /// Whether the command visits only some slots, which a script locks as it reaches them.
+    pub(crate) locks_on_demand: bool,
 }
 
 impl CommandInfo {
@@ -297,6 +317,7 @@ impl CommandInfo {
             edits_values: has_keys
                 && flags.contains(Flags::WRITE)
                 && !NOT_EDITING.contains(&row.name),
+            locks_on_demand: matches!(row.name, "scan" | "randomkey"),
         }
     }
 }

@@ -27,6 +27,7 @@ use crate::execution::script::{self, RunningScript};
 use crate::execution::speculation::Speculation;
 use crate::execution::tier::Loads;
 use crate::execution::transaction::Transaction;
+use crate::execution::undo::UndoLog;
 use crate::execution::watched::WatchedKeys;
 use crate::execution::worker::Worker;
 use crate::node::cluster_change::ClusterChange;
@@ -128,9 +129,13 @@ pub(crate) struct Conn {
     pub(crate) reply_offset: ReplOffset,
     /// The log offset after the client's last write (`WAIT`).
     pub(crate) last_write: ReplOffset,
+    /// The last write that has passed the check for [replica lag](super::replica_lag).
+    pub(super) paced_write: ReplOffset,
     /// The effects to propagate, collected while `EXEC` or a script runs.
     pub(crate) pending_effects: Option<PendingEffects>,
-    /// Set while the running script or transaction can still be undone.
+    /// The earlier state of the keys that the running script or transaction has changed.
+    pub(super) undo: Option<Box<UndoLog>>,
+    /// Set while the running script or transaction may have to run again.
     pub(super) speculation: Option<Box<Speculation>>,
     /// The suspended script, if any.
     pub(crate) script: Option<Box<RunningScript>>,
@@ -255,6 +260,8 @@ impl Conn {
             reply_offset: ReplOffset(0),
             last_write: ReplOffset(0),
             pending_effects: None,
+            paced_write: ReplOffset(0),
+            undo: None,
             speculation: None,
             script: None,
             debug: None,

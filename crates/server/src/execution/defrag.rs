@@ -1,7 +1,7 @@
 //! The defragmentation thread.
 //!
 //! A pass visits every key and index, and moves the allocations in sparse pages. It runs beside the
-//! workers at low priority, and holds one slot or index for a few microseconds at a time.
+//! workers, and holds one slot or index for a few microseconds at a time.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use crate::node::live::LiveSettings;
 use crate::platform::barrier::Participant;
 use crate::platform::clock;
 use crate::platform::memory::{self, Usage};
-use crate::platform::threads::{Yielder, lower_priority, pin_to_cpus};
+use crate::platform::threads::{Yielder, allow_preemption, pin_to_cpus};
 use crate::services::defrag::{Excess, active_effort};
 
 /// Interval between checks of resident memory while clients write, and otherwise.
@@ -44,7 +44,7 @@ pub(crate) fn start(node: &Arc<Node>) -> std::io::Result<()> {
 }
 
 fn run(node: &Node) {
-    lower_priority();
+    allow_preemption();
     pin_to_cpus(&node.live.load().settings.bio_cpulist);
     slotward_allocator::disable_thread_caches();
     let participant = node.barrier.participant();

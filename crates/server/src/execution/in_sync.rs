@@ -21,6 +21,7 @@ use slotward_topology::Member;
 use slotward_types::{Epoch, Millis, ReplOffset, Slot};
 
 use crate::execution::conn::{CloseReason, Conn};
+use crate::execution::successor_lag::SuccessorLag;
 use crate::execution::worker::Worker;
 use crate::node::Node;
 use crate::node::role::RoleWord;
@@ -70,6 +71,7 @@ impl WriteAcks {
 /// The node's view of its in-sync set.
 pub(crate) struct InSync {
     high_water: Mutex<HighWater>,
+    pub(crate) successors: SuccessorLag,
     /// The high-water mark: replies that depend on the log up to here may be sent.
     acked_offset: AtomicU64,
     /// Number of connections in `insync` mode, plus other users of immediate acknowledgements.
@@ -86,6 +88,7 @@ impl InSync {
     pub(crate) fn new(held_replies: Arc<HeldReplies>) -> InSync {
         InSync {
             high_water: Mutex::default(),
+            successors: SuccessorLag::default(),
             acked_offset: AtomicU64::new(0),
             prompt_ack_users: AtomicUsize::new(0),
             waiters: AtomicUsize::new(0),
@@ -102,6 +105,7 @@ impl InSync {
 
     /// Sets the members whose acknowledgements are required.
     pub(crate) fn set_awaited(&self, epoch: Epoch, members: Vec<Member>) {
+        self.successors.set_members(epoch, members.clone());
         self.update(|high_water| high_water.set_required(epoch, members));
     }
 

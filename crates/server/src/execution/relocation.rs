@@ -90,6 +90,8 @@ impl Conn {
             awaits_in_sync: _,
             reply_offset: _,
             pending_effects: _,
+            paced_write: _,
+            undo: _,
             speculation: _,
             loads: _,
             script: _,

@@ -24,6 +24,7 @@ use crate::execution::parked;
 use crate::execution::pending_effects::PendingEffects;
 use crate::execution::prepare::{PreparedCommand, slots_of};
 use crate::execution::script;
+use crate::execution::undo::out_of_memory_error;
 use crate::execution::watched::{Presence, WatchedKeys};
 use crate::node::Node;
 use crate::platform::clock::{self, Ticks};
@@ -352,16 +353,59 @@ fn run(
     if batch.context().lacks_values(transaction, locked) {
         return Attempt::LacksValues;
     }
-    if begin(batch, transaction, watched, needs, locked) {
-        for (id, args) in &transaction.queue {
-            let mut context = batch.context();
-            if !context.reject_queued_if_denied(*id, args.as_args()) {
-                context.run_queued(*id, args.as_args(), locked);
-            }
-        }
-        end(batch, locked);
+    if may_exceed_memory(batch, transaction) {
+        batch.context().begin_undo();
     }
+    if !begin(batch, transaction, watched, needs, locked) {
+        batch.context().end_undo();
+        return Attempt::Done;
+    }
+    for (id, argv) in transaction.commands() {
+        let mut context = batch.context();
+        if context.reject_queued_if_denied(id, argv) {
+            continue;
+        }
+        if context.conn.undo.is_none() {
+            context.run_queued(id, argv, locked);
+            continue;
+        }
+        let start = context.reply.len();
+        context.prepare_undo((id, context.node.commands.info(id)), argv, locked);
+        context.run_queued(id, argv, locked);
+        if abort_after_failure(batch, start, locked) {
+            return Attempt::Done;
+        }
+    }
+    end(batch, locked);
     Attempt::Done
+}
+
+/// Whether a command of the transaction may be refused for lack of memory after others have run.
+fn may_exceed_memory(batch: &Batch<'_>, transaction: &Transaction) -> bool {
+    /// No constant-time command stores more than this multiple of its arguments.
+    const GROWTH_MAX: usize = 64;
+    let limit = batch.admission.live.atomic_memory_limit.bytes;
+    let may_expand = |id| {
+        let info = batch.worker.node.commands.info(id);
+        info.flags.contains(Flags::DENYOOM) && info.fast_argc_max == 0
+    };
+    limit < usize::MAX
+        && (transaction.bytes as usize > limit / GROWTH_MAX
+            || transaction.commands().any(|(id, _)| may_expand(id)))
+}
+
+/// Undoes the transaction if the node has cut short one of its commands. The last one's reply begins
+/// at `start`. Returns whether the transaction has ended.
+fn abort_after_failure(batch: &mut Batch<'_>, start: usize, locked: &mut Locked<'static>) -> bool {
+    let mut context = batch.context();
+    let reply = context.reply.as_bytes().get(start..).unwrap_or_default();
+    if let Some(text) = out_of_memory_error(reply).map(str::to_owned) {
+        context.note_failure(&text);
+    }
+    let Some(error) = context.failure_to_undo().map(execabort_error) else { return false };
+    context.undo(locked);
+    reply_error(batch, &error);
+    true
 }
 
 /// Checks that the transaction may run, and writes the reply header. Returns `false` if it may not.
@@ -422,7 +466,8 @@ fn begin(
 
 /// Appends the transaction's effects and serves blocked clients.
 fn end(batch: &mut Batch<'_>, locked: &mut Locked<'static>) {
-    let context = batch.context();
+    let mut context = batch.context();
+    context.end_undo();
     let propagated = context.conn.pending_effects.take().expect("set when the transaction started");
     if !propagated.is_empty() {
         let commands = propagated.as_commands();
@@ -545,6 +590,10 @@ impl ExecutionContext<'_> {
                 unreachable!("scripts and modules may suspend; containers are not queued")
             }
         };
+        // The command will be repeated once it has those slots.
+        if info.locks_on_demand && self.effects.needs_more_slots() {
+            return;
+        }
         self.finish_queued(id, start, outcome, argv);
     }
 

@@ -21,6 +21,7 @@ use crate::execution::prepare::PreparedCommand;
 use crate::execution::relocation::Invitation;
 use crate::execution::script::{History, InterpreterPool};
 use crate::execution::slot_waiters::{LockId, SlotWaiters};
+use crate::execution::undo::UndoLog;
 use crate::execution::write_batch::StagedWrites;
 use crate::execution::writing::RoundEnd;
 use crate::node::Node;
@@ -95,6 +96,8 @@ pub(crate) struct Worker {
     pub(crate) interpreters: InterpreterPool,
     /// How scripts have recently behaved on this worker.
     pub(crate) script_history: History,
+    /// An empty undo log, kept for its buffers.
+    pub(super) spare_undo_log: Cell<Option<Box<UndoLog>>>,
     /// Connections whose replies are held back.
     pub(crate) reply_waiters: held_replies::ReplyWaiters,
     /// Writes of the current group that are not in the log yet.
@@ -200,6 +203,7 @@ impl Worker {
             reply_pool: RefCell::default(),
             interpreters: InterpreterPool::default(),
             script_history: History::default(),
+            spare_undo_log: Cell::new(None),
             node: node.clone(),
         })
     }

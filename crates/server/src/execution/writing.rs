@@ -16,6 +16,7 @@ use std::task::{Context, Poll};
 use crate::execution::conn::{CloseReason, Conn};
 use crate::execution::in_sync;
 use crate::execution::output_buffer;
+use crate::execution::replica_lag;
 use crate::execution::replies::Replies;
 use crate::execution::worker::{PooledScratch, Worker};
 use crate::platform::stream::Stream;
@@ -91,6 +92,13 @@ pub(crate) async fn write(
     if must_wait && !replies.buffer.is_empty() {
         // Boxed to keep the connection's future small.
         Box::pin(node.persistence.aof.wait_until_released(worker, conn.last_write)).await?;
+    }
+    // Each write is checked once, so that the reads after it do not wait.
+    if conn.paced_write != conn.last_write {
+        if replica_lag::may_wait(node, conn.last_write) {
+            Box::pin(replica_lag::wait(node, conn)).await;
+        }
+        conn.paced_write = conn.last_write;
     }
     // Hold this guard until the replies are handed to the kernel.
     let pending = conn.pending_replies.take();

@@ -180,7 +180,7 @@ impl Node {
 
     /// Log bytes retained beyond the backlog for lagging replicas.
     pub(crate) fn replica_lag_bytes(&self) -> u64 {
-        self.replication.bytes_beyond_backlog(self.live.load().settings.repl_backlog_size)
+        self.replication.bytes_beyond_backlog(self.live.load().backlog_bytes())
     }
 
     /// The usage that writers are held to. This is `maxmemory`, except while eviction works its way
@@ -216,6 +216,7 @@ impl Node {
         self.memory.reset_target();
         self.memory_target(maxmemory);
         self.search.set_maxmemory(maxmemory);
+        self.replication.set_retention(self.live.load().retention());
         self.housekeeping.defrag.wakeup.notify();
     }
 

@@ -8,6 +8,7 @@ mod member_auth;
 pub(crate) mod memory;
 pub(crate) mod notes;
 pub(crate) mod positions;
+mod replication_limits;
 pub(crate) mod role;
 pub(crate) mod shutdown;
 mod subsystems;
@@ -200,10 +201,13 @@ impl Node {
         let acl = new_acl(&commands, &config, is_managed)?;
         let run_id = format!("{:016x}{:016x}{:08x}", seed[0], seed[1], seed[2] as u32);
 
+        let live = LiveSettings::new(settings.clone(), Machine::read());
+        let replication = Replication::new(&live, is_managed);
+
         let node = Node {
             process: Process::new(run_id, &host),
             config: Configuration::new(config, params.config_file),
-            live: ArcSwap::from_pointee(LiveSettings::new(settings.clone(), Machine::read())),
+            live: ArcSwap::from_pointee(live),
             keyspace,
             barrier: Arc::default(),
             workers: Workers::new(params.workers, seed[2].rotate_left(17) ^ seed[3]),
@@ -217,7 +221,7 @@ impl Node {
             pause: Pause::default(),
             tracking: Tracking::new(keyspace, clients.clone(), pubsub.clone()),
             role: RoleView::new(is_managed),
-            replication: Replication::new(&settings, is_managed),
+            replication,
             in_sync: InSync::new(held_replies.clone()),
             cluster: ClusterState::new(
                 &settings,
@@ -483,7 +487,6 @@ impl Node {
         self.live.store(Arc::new(LiveSettings::new(config.settings().clone(), machine)));
         self.keyspace.set_access_rule(eviction::access_rule(config.settings()));
         self.on_memory_settings();
-        self.replication.on_settings(config.settings());
         let memory_limit = self.live.load().data.memory_limit;
         self.tracking.enforce_limit(config.settings().tracking_table_max_keys, memory_limit);
         self.evict_clients();

@@ -112,6 +112,8 @@ pub(crate) enum LoadError {
     Note(#[from] slotward_crdt::Error),
     #[error("the tier is full, and memory has no room for more; raise tier-size, or free its disk")]
     TierFull,
+    #[error("cannot write the snapshot to a temporary file: {0}")]
+    Spool(std::io::Error),
     #[error("the loader thread exited")]
     ThreadExited,
     #[error("loading was cancelled")]
@@ -142,7 +144,7 @@ impl LoadError {
             | LoadError::Search(_)
             | LoadError::Note(_)
             | LoadError::TierFull => true,
-            LoadError::ThreadExited | LoadError::Stopped => false,
+            LoadError::Spool(_) | LoadError::ThreadExited | LoadError::Stopped => false,
         }
     }
 }
@@ -157,16 +159,38 @@ pub(crate) fn load<R: Read>(
     threads: usize,
     progress: &LoadProgress,
 ) -> Result<(RdbMetadata, R, Vec<u8>), LoadError> {
-    let loader = Loader {
-        keyspace,
-        live,
-        limits: ReadLimits::NONE,
-        drop_expired: AtomicBool::new(expired_policy == ExpiredKeyPolicy::Drop),
-        now: clock::unix_now(),
-        progress,
-        failure: Mutex::new(None),
-        spill: Spill::new(keyspace, live),
-    };
+    read(source, Loader::new(keyspace, live, expired_policy, progress), threads)
+}
+
+/// Decodes an RDB stream as [`load`] would, but stores no key.
+pub(crate) fn check(
+    source: impl Read,
+    keyspace: &Keyspace,
+    live: &LiveSettings,
+    threads: usize,
+) -> Result<RdbMetadata, LoadError> {
+    let progress = LoadProgress::default();
+    let loader = Loader::new(keyspace, live, ExpiredKeyPolicy::Keep, &progress);
+    let (metadata, ..) = read(source, Loader { stores_keys: false, ..loader }, threads)?;
+    Ok(metadata)
+}
+
+/// The memory use up to which a new data set may be loaded beside the old one.
+pub(crate) fn swap_ceiling(live: &LiveSettings) -> u64 {
+    /// An empty node has room for a data set that fills `maxmemory`.
+    const SLACK_BYTES_MIN: u64 = 16 << 20;
+    match live.maxmemory {
+        0 => live.machine.available_memory() / 2,
+        maxmemory => maxmemory + (maxmemory / 16).max(SLACK_BYTES_MIN),
+    }
+}
+
+fn read<R: Read>(
+    source: R,
+    loader: Loader<'_>,
+    threads: usize,
+) -> Result<(RdbMetadata, R, Vec<u8>), LoadError> {
+    let live = loader.live;
     let mut reader = Reader::new(source, &live.data.limits, loader.limits);
     if live.settings.module_data == "skip" {
         reader = reader.skipping_modules();
@@ -209,9 +233,29 @@ struct Loader<'l> {
     failure: Mutex<Option<LoadError>>,
     /// Set if there is a tier.
     spill: Option<Spill<'l>>,
+    stores_keys: bool,
 }
 
 impl<'l> Loader<'l> {
+    fn new(
+        keyspace: &'l Keyspace,
+        live: &'l LiveSettings,
+        expired_policy: ExpiredKeyPolicy,
+        progress: &'l LoadProgress,
+    ) -> Loader<'l> {
+        Loader {
+            keyspace,
+            live,
+            limits: ReadLimits::NONE,
+            drop_expired: AtomicBool::new(expired_policy == ExpiredKeyPolicy::Drop),
+            now: clock::unix_now(),
+            progress,
+            failure: Mutex::new(None),
+            spill: Spill::new(keyspace, live),
+            stores_keys: true,
+        }
+    }
+
     fn is_stopped(&self) -> bool {
         self.progress.stopped.load(Ordering::Relaxed)
     }
@@ -339,6 +383,10 @@ impl<'l> Loader<'l> {
 
     /// Drains `entries` into the keyspace.
     fn insert(&self, db: DbIndex, entries: &mut Vec<Entry>) {
+        if !self.stores_keys {
+            entries.clear();
+            return;
+        }
         if self.drop_expired.load(Ordering::Relaxed) {
             let before = entries.len();
             entries.retain(|entry| entry.expires_at.is_none_or(|at| at >= self.now));

@@ -35,6 +35,7 @@ const NO_CHECKSUM: [u8; 8] = [0; 8];
 #[derive(Debug, Default)]
 pub(crate) struct Loading {
     active: AtomicBool,
+    is_data_dropped: AtomicBool,
     current: ArcSwap<CurrentLoad>,
 }
 
@@ -50,6 +51,12 @@ pub(crate) struct CurrentLoad {
 }
 
 impl CurrentLoad {
+    /// A load of this many bytes that starts now.
+    pub(crate) fn new(bytes_total: u64) -> Arc<CurrentLoad> {
+        let started_at_ms = clock::unix_now().0;
+        Arc::new(CurrentLoad { started_at_ms, bytes_total, progress: LoadProgress::default() })
+    }
+
     /// The fraction read, from 0 to 1.
     pub(crate) fn fraction_done(&self) -> f64 {
         let bytes = self.progress.bytes.load(Ordering::Relaxed);
@@ -98,16 +105,27 @@ impl Loading {
 
     /// Starts a load. Clients get `LOADING` until [`Loading::end`].
     pub(crate) fn begin(&self, bytes_total: u64) -> Arc<CurrentLoad> {
-        let started_at_ms = clock::unix_now().0;
-        let current =
-            Arc::new(CurrentLoad { started_at_ms, bytes_total, progress: LoadProgress::default() });
+        let current = CurrentLoad::new(bytes_total);
         self.current.store(current.clone());
         self.active.store(true, Ordering::Release);
         current
     }
 
+    /// Like [`Loading::begin`], for a full sync that has dropped the old data. Call in the barrier.
+    pub(crate) fn begin_without_data(&self, current: Arc<CurrentLoad>) {
+        self.current.store(current);
+        self.is_data_dropped.store(true, Ordering::Release);
+        self.active.store(true, Ordering::Release);
+    }
+
+    /// Whether the keyspace is empty, although the log's position and the files describe data.
+    pub(crate) fn is_data_dropped(&self) -> bool {
+        self.is_data_dropped.load(Ordering::Acquire)
+    }
+
     /// Marks the load as finished, so that clients are served.
     pub(crate) fn end(&self) {
+        self.is_data_dropped.store(false, Ordering::Release);
         self.active.store(false, Ordering::Release);
     }
 }

@@ -336,11 +336,17 @@ async fn save_when_idle(node: &Arc<Node>) -> Result<(), String> {
     result_rx.await.unwrap_or_else(|_| Err(STOPPING.to_owned()))
 }
 
+/// Whether a shutdown with these options saves a snapshot.
+pub(crate) fn saves_on_shutdown(node: &Node, request: ShutdownOptions) -> bool {
+    let is_wanted = request.save.unwrap_or(!node.live.load().settings.save.is_empty());
+    is_wanted && !node.persistence.loading.is_data_dropped()
+}
+
 /// Saves before shutdown, if required. Returns `false` if shutdown must be aborted. Command
 /// execution stays paused unless the save fails.
 pub(crate) async fn save_on_shutdown(node: &Arc<Node>, request: ShutdownOptions) -> bool {
     node.persistence.saves.stop();
-    if !request.save.unwrap_or(!node.live.load().settings.save.is_empty()) {
+    if !saves_on_shutdown(node, request) {
         return true;
     }
     // Writes acknowledged from here on would be missing from the file.

@@ -1,6 +1,5 @@
-//! Thread scheduling: CPU affinity, priority and yielding.
+//! Thread scheduling: CPU affinity, time slices and yielding.
 
-use std::cell::Cell;
 use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
@@ -41,56 +40,8 @@ pub(crate) fn prefer_low_latency() {
 /// still short, since a yielding thread may forfeit a whole slice.
 const BACKGROUND_SLICE: Duration = Duration::from_micros(250);
 
-/// Lowers this thread's priority below that of the workers.
-pub(crate) fn lower_priority() {
-    if may_schedule() {
-        let _best_effort = rustix::process::nice(10);
-    }
-    allow_preemption();
-}
-
-/// Runs `work` on a thread with a [lower priority](lower_priority), and waits for it. A thread cannot
-/// raise its priority again, so this is how work can start slowly and finish fast.
-///
-/// # Errors
-/// If the thread cannot be spawned.
-pub(crate) fn at_low_priority<T: Send>(work: impl FnOnce() -> T + Send) -> std::io::Result<T> {
-    let name = std::thread::current().name().unwrap_or_default().to_owned();
-    std::thread::scope(|scope| {
-        let thread = std::thread::Builder::new().name(name).spawn_scoped(scope, || {
-            lower_priority();
-            work()
-        })?;
-        Ok(thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
-    })
-}
-
-/// Whether this thread has had so little CPU time that it should continue at normal priority. Its
-/// work would otherwise take minutes instead of seconds, while it holds memory or a replica waits.
-pub(crate) fn is_starved() -> bool {
-    const CHECK_INTERVAL: Duration = Duration::from_millis(100);
-    const WAIT_MIN: Duration = Duration::from_secs(1);
-    /// Beside one busy thread on its core, a thread with a low priority stays below this ratio.
-    const WAIT_PER_RUN_TIME: u32 = 25;
-    thread_local! {
-        static CHECKED_AT: Cell<Instant> = Cell::new(Instant::now());
-    }
-    if CHECKED_AT.get().elapsed() < CHECK_INTERVAL {
-        return false;
-    }
-    CHECKED_AT.set(Instant::now());
-    // The time on a CPU, and the time spent waiting for one.
-    let text = std::fs::read_to_string("/proc/thread-self/schedstat").unwrap_or_default();
-    let mut times =
-        text.split(' ').filter_map(|nanos| nanos.parse().ok()).map(Duration::from_nanos);
-    times
-        .next()
-        .zip(times.next())
-        .is_some_and(|(ran, waited)| waited > WAIT_MIN.max(ran * WAIT_PER_RUN_TIME))
-}
-
 /// Lets workers preempt this thread and those that it spawns, without reducing their CPU share.
-/// For work that availability depends on, which a lower priority would starve on a busy host.
+/// A lower priority would starve them on a busy host, and with them all that wait for their locks.
 pub(crate) fn allow_preemption() {
     set_time_slice(BACKGROUND_SLICE);
 }

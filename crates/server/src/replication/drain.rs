@@ -72,23 +72,42 @@ async fn wait(node: &Node, deadline: Millis, scope: DrainScope) {
     if clock::boot_now() >= deadline || awaited_replicas(node).is_empty() {
         return;
     }
-    let replication = &node.replication;
     // The pause begins in the barrier, so no write is still running and none follows `end`.
-    let end = node
-        .barrier
-        .run(|| {
-            node.pause.hold(Paused::Writes, UNTIL_RELEASED);
-            let end = replication.offset();
-            node.process
-                .shutdown
-                .set_catch_up(Some(ReplicaCatchUp { target_offset: end, deadline }));
-            // Do not append without a lease: a new master may already be writing from this offset.
-            if node.role.holds_lease(node.role.load()) {
-                replication.request_acks();
-            }
-            end
-        })
-        .await;
+    let pause = || {
+        node.pause.hold(Paused::Writes, UNTIL_RELEASED);
+        request_catch_up(node, deadline)
+    };
+    let end = node.barrier.run(pause).await;
+    wait_for_acks(node, end, deadline, scope).await;
+}
+
+/// Like [`drain_for_shutdown`], while a script keeps the barrier from being raised. There is no
+/// handover: the sentinels promote a replica when the process exits.
+pub(crate) async fn drain_around_script(node: &Node) {
+    /// The script has taken most of the timeout. This share is left, in thousandths.
+    const REMAINING_PERMILLE: u64 = 200;
+    let seconds = node.live.load().settings.shutdown_timeout;
+    let deadline = clock::boot_now() + Millis(seconds.saturating_mul(REMAINING_PERMILLE));
+    node.pause.hold(Paused::Writes, UNTIL_RELEASED);
+    node.wait_for_workers().await;
+    // The script's guard keeps any role change from running during this append.
+    let end = request_catch_up(node, deadline);
+    wait_for_acks(node, end, deadline, DrainScope::All).await;
+}
+
+/// Asks the replicas to acknowledge the end of the log, and returns it.
+fn request_catch_up(node: &Node, deadline: Millis) -> ReplOffset {
+    let end = node.replication.offset();
+    node.process.shutdown.set_catch_up(Some(ReplicaCatchUp { target_offset: end, deadline }));
+    // Do not append without a lease: a new master may already be writing from this offset.
+    if node.role.holds_lease(node.role.load()) {
+        node.replication.request_acks();
+    }
+    end
+}
+
+async fn wait_for_acks(node: &Node, end: ReplOffset, deadline: Millis, scope: DrainScope) {
+    let replication = &node.replication;
     if is_caught_up(node, end, scope) {
         return;
     }

@@ -4,7 +4,9 @@
 //! loads an RDB if needed, applies the stream, and reconnects on failure. A new target cancels the
 //! current link, after any stream data already received has been applied.
 
+use std::cell::Cell;
 use std::io;
+use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -12,32 +14,24 @@ use std::time::Duration;
 
 use slotward_failover::NodeEvent;
 use slotward_replication::{
-    BadFrame, Framing, Freshness, Handshake, HandshakeError, HandshakeParams, Identities,
-    LinkDecoder, Payload, PayloadProgress, Resume, StreamError, StreamLimits, StreamParser,
-    SyncGrant,
+    BadFrame, Freshness, Handshake, HandshakeError, HandshakeParams, Identities, LinkDecoder,
+    Resume, StreamError, StreamLimits, StreamParser, SyncGrant,
 };
-use slotward_topology::SlotMarker;
 use slotward_types::{ReplId, ReplOffset};
-use tokio::sync::{mpsc, watch};
-use tokio::time::{Instant, interval, timeout};
+use tokio::sync::watch;
+use tokio::time::{Instant, timeout};
 
 use crate::execution::apply::{ApplyError, BatchApplier, OnHang};
-use crate::execution::script::{self, Functions};
 use crate::execution::worker::Worker;
 use crate::node::Node;
 use crate::persistence::load::LoadError;
 use crate::platform::clock;
 use crate::platform::random::random_id;
-use crate::replication::KEEPALIVE;
 use crate::replication::backoff::ReconnectBackoff;
-use crate::replication::bulk::RdbReceiver;
 use crate::replication::link::{LinkPhase, MasterLink, ReplicationTarget, VersionedTarget};
-use crate::replication::load::{self, LoadReceiver};
-use crate::replication::stream::Streaming;
+use crate::replication::stream::{Streaming, progress_ticks};
 use crate::replication::wire::{Wire, repl_timeout};
 
-/// Maximum RDB chunks queued for the loader.
-const LOAD_QUEUE_CAPACITY: usize = 16;
 /// Interval for keepalives to the master and for timeout checks.
 pub(super) const TICK: Duration = Duration::from_secs(1);
 
@@ -99,7 +93,13 @@ pub(crate) async fn run_link(worker: Rc<Worker>) {
                 }
             }
             Some(target) => {
-                let follower = Follower { worker: worker.clone(), node: node.clone(), target };
+                let follower = Follower {
+                    worker: worker.clone(),
+                    node: node.clone(),
+                    target,
+                    is_loading_file: Cell::new(false),
+                    has_spool_failed: Cell::new(false),
+                };
                 follower.follow(&mut targets).await;
             }
         }
@@ -111,6 +111,10 @@ pub(super) struct Follower {
     pub(super) worker: Rc<Worker>,
     pub(super) node: Arc<Node>,
     pub(super) target: Arc<ReplicationTarget>,
+    /// The last full sync has all of its snapshot in a file, and no longer needs the master.
+    pub(super) is_loading_file: Cell<bool>,
+    /// The last full sync could not write that file.
+    pub(super) has_spool_failed: Cell<bool>,
 }
 
 /// Receives changes of the replication target.
@@ -176,11 +180,25 @@ impl Follower {
 
     /// Runs one connection until it fails or the target changes.
     async fn attempt(&self, targets: &mut TargetReceiver) -> LinkError {
-        let synced = tokio::select! {
-            biased;
-            _ = targets.changed() => return LinkError::Replaced,
-            synced = self.connect_and_sync() => synced,
+        let synced = {
+            let mut syncing = pin!(self.connect_and_sync());
+            tokio::select! {
+                biased;
+                _ = targets.changed() => {
+                    // The file is the only copy now, and this node may be the one to promote.
+                    if self.is_loading_file.get() && self.node.persistence.loading.is_data_dropped() {
+                        drop(syncing.await);
+                    }
+                    Err(LinkError::Replaced)
+                }
+                synced = &mut syncing => synced,
+            }
         };
+        if let Err(error) = &synced
+            && self.node.persistence.loading.is_data_dropped()
+        {
+            self.on_data_lost(error).await;
+        }
         match synced {
             Ok(streaming) => match streaming.run(targets).await {
                 Ok(never) => match never {},
@@ -190,7 +208,8 @@ impl Follower {
         }
     }
 
-    /// Connects, handshakes and syncs. Cancel safe: the data and the log stay unchanged.
+    /// Connects, handshakes and syncs. If cancelled, the data and the log stay unchanged, unless
+    /// a full sync has dropped the data.
     async fn connect_and_sync(&self) -> Result<Streaming<'_>, LinkError> {
         self.link().set_phase(LinkPhase::Connecting);
         // A node stalled in the barrier must not reconnect.
@@ -216,6 +235,8 @@ impl Follower {
             frames: framed.then(LinkDecoder::default),
             freshness: Freshness::default(),
             pending_fsync_ack: None,
+            last_ack: Cell::default(),
+            progress_ticks: progress_ticks(),
         };
         self.link().set_phase(LinkPhase::Up);
         *self.link().refusal.lock() = None;
@@ -322,7 +343,7 @@ impl Follower {
         self.parser(before.next, replication.log.db().unwrap_or(0))
     }
 
-    fn parser(&self, offset: ReplOffset, db: u16) -> StreamParser {
+    pub(super) fn parser(&self, offset: ReplOffset, db: u16) -> StreamParser {
         let databases = self.node.keyspace.databases();
         let limits = StreamLimits { databases, annotated: false };
         StreamParser::new(offset, db, limits)
@@ -349,157 +370,6 @@ impl Follower {
         };
         node.barrier.run(assign_new_id).await;
         replication.replicas.disconnect_all();
-    }
-
-    // --- full sync
-
-    /// Replaces the data set with the master's.
-    ///
-    /// Rule 9: the old data and its position stay until the new data is completely loaded. If the
-    /// master fails during the transfer, this node still has a copy that can be promoted.
-    async fn full_sync(
-        &self,
-        wire: &mut Wire,
-        id: ReplId,
-        offset: ReplOffset,
-        framing: Framing,
-    ) -> Result<StreamParser, LinkError> {
-        let node = &self.node;
-        let replication = &self.node.replication;
-        tracing::info!(%id, offset = offset.0, "MASTER <-> REPLICA sync: Loading DB in memory");
-        self.link().set_phase(LinkPhase::Syncing);
-        // The new master may belong to another cluster, whose topology versions are unrelated.
-        node.cluster.moves.replica_slots.on_marker(SlotMarker::default());
-        self.link().received_bytes.store(0, Ordering::Relaxed);
-        if let Some(Identities { replica: identity, .. }) = self.target.members {
-            replication.emit_event(NodeEvent::LinkSyncing { epoch: identity.epoch });
-            // Writes that the master lacks exist only here. If they cannot be saved, the sync fails
-            // and they stay.
-            let saving = super::divergence::save(node, Resume { id, next: offset });
-            with_keepalive(wire, saving).await?.map_err(LinkError::Rollback)?;
-        }
-        let outcome = self.download(wire, Payload::new(framing)).await?;
-        let loaded =
-            with_keepalive(wire, outcome).await?.map_err(|_| LoadError::ThreadExited)??;
-        let keys = loaded.key_count;
-        let db = loaded.stream_db;
-        let functions = Functions::from_rdb(&self.worker, &loaded.functions);
-        let functions = Arc::new(functions.map_err(LoadError::Function)?);
-        script::cache_scripts(&self.worker, &loaded.scripts);
-        // The data, the position and the epoch change in one barrier action, so no command or
-        // snapshot sees the new data at the old offset. Restarting the log also cuts off the AOF,
-        // which is then rewritten from the new data.
-        let old = node
-            .barrier
-            .run(|| {
-                node.scripts.install_loaded(functions.clone());
-                let old = node.keyspace.replace(&loaded.keyspace);
-                let search = node.search.apply_loaded(&loaded.search);
-                node.replace_metadata(loaded.active.as_ref());
-                node.replace_positions(loaded.positions.as_ref(), || {
-                    replication.log.restart(id, offset, Some(db))
-                });
-                if let Some(Identities { replica: identity, .. }) = self.target.members {
-                    let shard = node
-                        .cluster
-                        .slot_map
-                        .load()
-                        .topology()
-                        .shard_of(identity.node)
-                        .map(|shard| shard.id);
-                    replication.set_shard_epoch(shard.map(|shard| (shard, identity.epoch)));
-                }
-                node.tracking.flush();
-                search.map(|()| old)
-            })
-            .await;
-        // The log already has the master's ID and offset, so a partial resync would leave the
-        // indexes missing.
-        self.link().needs_full_sync.store(old.is_err(), Ordering::Relaxed);
-        let old = old.map_err(|error| LoadError::Search(error.to_string()))?;
-        replication.is_unverified.store(false, Ordering::Relaxed);
-        node.persistence.aof.note_synced_with_master();
-        node.housekeeping.lazy_free.drop_later((old, loaded));
-        // This node's own replicas hold the data that was just replaced.
-        replication.replicas.disconnect_all();
-        tracing::info!(keys, "MASTER <-> REPLICA sync: Finished with success");
-        Ok(self.parser(offset, db))
-    }
-
-    /// Passes the snapshot to a loader thread.
-    async fn download(&self, wire: &mut Wire, payload: Payload) -> Result<LoadReceiver, LinkError> {
-        Ok(match wire.stream.plain_socket() {
-            Some(socket) => {
-                let received = std::mem::take(&mut wire.received);
-                let (mut receiver, rest) =
-                    RdbReceiver::new(self.node.clone(), socket, payload, received)?;
-                let outcome = self.load(move || receiver.next_chunk())?;
-                let Ok(rest) = with_keepalive(wire, rest).await? else {
-                    return Err(load_error(outcome).await);
-                };
-                wire.received = rest?;
-                outcome
-            }
-            // With TLS, only the worker can decrypt the stream.
-            None => self.receive(wire, payload).await?,
-        })
-    }
-
-    /// Starts a thread that loads the RDB into a new keyspace.
-    fn load(
-        &self,
-        next: impl FnMut() -> Option<Vec<u8>> + Send + 'static,
-    ) -> io::Result<LoadReceiver> {
-        load::start(self.node.clone(), next)
-    }
-
-    async fn receive(
-        &self,
-        wire: &mut Wire,
-        mut payload: Payload,
-    ) -> Result<LoadReceiver, LinkError> {
-        let (chunks, mut received) = mpsc::channel(LOAD_QUEUE_CAPACITY);
-        let outcome = self.load(move || received.blocking_recv())?;
-        let mut last_keepalive = Instant::now();
-        loop {
-            let mut chunk = Vec::new();
-            let received = std::mem::take(&mut wire.received);
-            let progress = payload.feed(&received, &mut chunk);
-            self.link().on_received(payload.received());
-            if !chunk.is_empty() && chunks.send(chunk).await.is_err() {
-                return Err(load_error(outcome).await);
-            }
-            if let PayloadProgress::Done { rest } = progress {
-                wire.received = received[rest..].to_vec();
-                return Ok(outcome);
-            }
-            if last_keepalive.elapsed() > TICK {
-                wire.write(KEEPALIVE).await?;
-                last_keepalive = Instant::now();
-            }
-            wire.read().await?;
-        }
-    }
-}
-
-/// Awaits a slow operation while sending keepalives to the master.
-async fn with_keepalive<T>(wire: &Wire, future: impl Future<Output = T>) -> Result<T, LinkError> {
-    let mut future = std::pin::pin!(future);
-    let mut ticks = interval(TICK);
-    loop {
-        tokio::select! {
-            result = &mut future => return Ok(result),
-            _ = ticks.tick() => wire.write(KEEPALIVE).await?,
-        }
-    }
-}
-
-/// The reason the loader thread stopped early.
-async fn load_error(outcome: LoadReceiver) -> LinkError {
-    match outcome.await {
-        Ok(Ok(_)) => LinkError::TrailingData,
-        Ok(Err(error)) => error.into(),
-        Err(_) => LoadError::ThreadExited.into(),
     }
 }
 

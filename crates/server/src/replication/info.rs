@@ -36,7 +36,7 @@ pub(crate) fn info(node: &Node, out: &mut String) {
     let second_offset = second.map_or(-1, |second| second.next.0 as i64 + 1);
     line(out, "second_repl_offset", second_offset);
     line(out, "repl_backlog_active", u8::from(status.active));
-    line(out, "repl_backlog_size", node.live.load().settings.repl_backlog_size);
+    line(out, "repl_backlog_size", node.live.load().backlog_bytes());
     let first = if status.active { status.first_offset.0 + 1 } else { 0 };
     line(out, "repl_backlog_first_byte_offset", first);
     line(out, "repl_backlog_histlen", status.end.0 - status.first_offset.0);

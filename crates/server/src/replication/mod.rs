@@ -4,18 +4,21 @@
 //! master is set by `REPLICAOF`, or by the control plane if sentinels manage it.
 //!
 //! **Invariants:** a replica's log contains only its master's bytes; switches between master and
-//! replica happen inside the worker barrier; during a full sync, the old data set is kept until the
-//! new data set is fully loaded.
+//! replica happen inside the worker barrier; during a full sync, a member of the in-sync set keeps its
+//! old data set until it has all of the new one, in memory or in a file.
 
 mod backoff;
 mod bulk;
 mod divergence;
 mod drain;
 mod follower;
+mod full_sync;
 pub(crate) mod handover;
 mod info;
 mod link;
 mod load;
+mod load_plan;
+mod pacing;
 mod replicas;
 pub(crate) mod session;
 mod snapshot;
@@ -46,11 +49,12 @@ use slotward_types::{Epoch, Millis, ReplId, ReplOffset, Slot};
 
 use crate::execution::in_sync::SlotOffsets;
 use crate::node::Node;
+use crate::node::live::LiveSettings;
 use crate::persistence::aof::Phase;
 use crate::platform::random::random_id;
 use crate::platform::serial_time::timed;
 
-pub(crate) use drain::{cancel_drain, drain_for_shutdown, report_lag};
+pub(crate) use drain::{cancel_drain, drain_around_script, drain_for_shutdown, report_lag};
 use handover::Handover;
 pub(crate) use info::{info, role};
 use link::{LinkPhase, MasterLink, ReplicationTarget};
@@ -107,6 +111,8 @@ pub(crate) struct Replication {
     /// The log offset of each slot's last change. Set once this node has been a managed master.
     slot_offsets: OnceLock<SlotOffsets>,
     event_sink: RwLock<Option<EventSink>>,
+    /// Counts the time slices of slow batches, whose progress the log does not show yet.
+    pub(crate) applied_slices: AtomicU64,
     counters: SyncCounters,
     timestamps: LogTimestamps,
 }
@@ -149,9 +155,9 @@ thread_local! {
 }
 
 impl Replication {
-    pub(crate) fn new(settings: &Settings, managed: bool) -> Self {
-        let log = Arc::new(Log::new(random_id(), retention(settings)));
-        if managed || settings.cluster_enabled {
+    pub(crate) fn new(live: &LiveSettings, managed: bool) -> Self {
+        let log = Arc::new(Log::new(random_id(), live.retention()));
+        if managed || live.settings.cluster_enabled {
             log.activate(random_id());
         }
         Replication {
@@ -168,6 +174,7 @@ impl Replication {
             shard_epoch: Mutex::new(None),
             slot_offsets: OnceLock::new(),
             event_sink: RwLock::default(),
+            applied_slices: AtomicU64::new(0),
             counters: SyncCounters::default(),
             timestamps: LogTimestamps::default(),
         }
@@ -410,9 +417,9 @@ impl Replication {
         &self.counters
     }
 
-    /// Applies changed settings.
-    pub(crate) fn on_settings(&self, settings: &Settings) {
-        self.log.set_retention(retention(settings));
+    /// Applies changed buffer sizes.
+    pub(crate) fn set_retention(&self, retention: Retention) {
+        self.log.set_retention(retention);
     }
 
     /// As a replica: the master's host and port.
@@ -441,7 +448,7 @@ impl Replication {
         self.link.is_up()
     }
 
-    /// As a replica: whether a full sync is in progress. The old data is served in the meantime.
+    /// As a replica: whether a full sync is in progress. The old data may still be served.
     pub(crate) fn is_syncing(&self) -> bool {
         self.link.phase() == LinkPhase::Syncing
     }
@@ -664,13 +671,5 @@ pub(crate) fn start(node: &Arc<Node>) {
         node.spawn_on_applier(move |_| async move {
             unmanaged::replicate_from(&task_node, master.host, master.port).await;
         });
-    }
-}
-
-fn retention(settings: &Settings) -> Retention {
-    let hard = settings.client_output_buffer_limit.replica.hard_bytes;
-    Retention {
-        backlog_bytes: settings.repl_backlog_size,
-        reader_lag_bytes_max: (hard > 0).then_some(hard),
     }
 }

@@ -14,6 +14,7 @@ use tokio::sync::Notify;
 
 use crate::execution::conn::DetachedConnection;
 use crate::platform::clock;
+use crate::replication::pacing::WriteLimit;
 
 /// The value of `Replica::durable` for a replica without an AOF. An offset is stored plus 1,
 /// because an AOF that is still starting reports offset 0.
@@ -71,6 +72,7 @@ pub(crate) struct Replica {
     pub(super) output_bytes: AtomicU64,
     /// The next lease ping. A newer one replaces it, since that renews the lease for longer.
     pub(super) pending_ping: Mutex<Option<PendingPing>>,
+    pub(super) write_limit: WriteLimit,
     pub(super) must_disconnect: AtomicBool,
     pub(super) notify: Notify,
 }
@@ -133,6 +135,11 @@ pub(crate) struct Replicas {
     connected: ArcSwap<Vec<Arc<Replica>>>,
     /// Notified of every acknowledgement.
     pub(super) ack_notify: Notify,
+    /// At most the lowest write limit. Workers read this for each batch, so it is raised only when a
+    /// writer reaches it.
+    write_limit_floor: AtomicU64,
+    /// Notified when a write limit has changed.
+    write_limit_notify: Notify,
 }
 
 impl Replicas {
@@ -175,6 +182,38 @@ impl Replicas {
         &self.ack_notify
     }
 
+    /// Whether a write that ends at this offset may be too far ahead of a replica.
+    #[inline]
+    pub(crate) fn may_hold_back(&self, offset: ReplOffset) -> bool {
+        offset.0 > self.write_limit_floor.load(Ordering::Relaxed)
+    }
+
+    /// Whether a write that ends at this offset is too far ahead of a replica. See
+    /// [`WriteLimit::get`] for `has_waited`.
+    pub(crate) fn holds_back(&self, offset: ReplOffset, has_waited: bool) -> bool {
+        let now = clock::boot_now();
+        let connected = self.connected.load();
+        let lowest = |has_waited| {
+            let limits = connected.iter().map(|replica| replica.write_limit.get(now, has_waited));
+            limits.min().unwrap_or(u64::MAX)
+        };
+        // This may overwrite a limit that was just lowered, until its link publishes the next one.
+        self.write_limit_floor.store(lowest(false), Ordering::Relaxed);
+        offset.0 > lowest(has_waited)
+    }
+
+    /// Notified when a write limit has changed.
+    pub(crate) fn write_limit_notify(&self) -> &Notify {
+        &self.write_limit_notify
+    }
+
+    pub(super) fn on_write_limit(&self, limit: u64) {
+        if limit < self.write_limit_floor.load(Ordering::Relaxed) {
+            self.write_limit_floor.fetch_min(limit, Ordering::Relaxed);
+        }
+        self.write_limit_notify.notify_waiters();
+    }
+
     /// Disconnects all replicas, forcing a new handshake.
     pub(crate) fn disconnect_all(&self) {
         for replica in self.connected.load().iter() {
@@ -215,6 +254,7 @@ impl Replicas {
             acked_at: AtomicU64::new(clock::boot_now().0),
             output_bytes: AtomicU64::new(0),
             pending_ping: Mutex::new(None),
+            write_limit: WriteLimit::new(),
             must_disconnect: AtomicBool::new(false),
             notify: Notify::new(),
         });

@@ -31,6 +31,7 @@ use crate::persistence::snapshot::PreparedSnapshot;
 use crate::platform::random::random_id;
 use crate::platform::stream::Stream;
 use crate::replication::bulk::RdbSender;
+use crate::replication::pacing::{StreamPacer, pace_full_sync};
 use crate::replication::replicas::{Replica, ReplicaState};
 use crate::replication::snapshot::{Chunk, RdbBody, StartedSnapshot, new_eof_mark};
 use crate::replication::{INDEXING_OPTION, KEEPALIVE};
@@ -114,6 +115,7 @@ pub(crate) async fn serve(detached: Rc<DetachedConnection>, request: SyncRequest
         has_acked: false,
         reports_indexing: false,
         ack_requested: None,
+        pacer: None,
         ticks: ticks(),
     };
     let result = session.run().await;
@@ -165,6 +167,8 @@ struct Session {
     reports_indexing: bool,
     /// The offset and time of the last acknowledgement request, if clients wait for it.
     ack_requested: Option<(ReplOffset, Instant)>,
+    /// Set once the replica streams the log.
+    pacer: Option<StreamPacer>,
     ticks: Interval,
 }
 
@@ -203,6 +207,8 @@ impl Session {
         };
         self.replica.acknowledge(ReplOffset(0));
         self.replica.set_state(ReplicaState::Online);
+        self.pacer =
+            Some(StreamPacer::new(self.node.clone(), self.replica.clone(), reader.position()));
         self.stream(reader).await
     }
 
@@ -260,12 +266,25 @@ impl Session {
         let started = self.keep_alive_until(started.as_mut()).await?;
         let started = started.map_err(|error| SessionError::Snapshot(error.to_string()))?;
         self.send_fullresync(&started.point).await?;
-        let StartedSnapshot { reader, body, .. } = started;
+        let StartedSnapshot { reader, body, point } = started;
+        tokio::select! {
+            biased;
+            result = self.send_snapshot(body, &reader) => result?,
+            never = pace_full_sync(&node, &replica, point.offset) => return never,
+        }
+        Ok(reader)
+    }
+
+    async fn send_snapshot(
+        &mut self,
+        body: RdbBody,
+        reader: &LogReader,
+    ) -> Result<(), SessionError> {
         match body {
             RdbBody::Streamed { mark, mut chunks } => {
                 self.write_all(&[b"$EOF:", &mark[..], b"\r\n"].concat()).await?;
                 let mut rdb_sender = self.rdb_sender()?;
-                while let Some(chunk) = self.next_chunk(&mut chunks, &reader).await? {
+                while let Some(chunk) = self.next_chunk(&mut chunks, reader).await? {
                     self.send(&mut rdb_sender, chunk.map_err(SessionError::Snapshot)?).await?;
                 }
                 self.finish(rdb_sender).await?;
@@ -284,7 +303,7 @@ impl Session {
                 self.send_file(&file, len).await?;
             }
         }
-        Ok(reader)
+        Ok(())
     }
 
     async fn send_fullresync(&self, point: &StreamPoint) -> Result<(), SessionError> {
@@ -514,6 +533,9 @@ impl Session {
         // Bytes logged under a new replication ID must not reach a replica that knows only the old
         // ID, or its next partial resync would fail.
         self.check_disconnect()?;
+        if let Some(pacer) = &mut self.pacer {
+            pacer.on_sent(reader.position());
+        }
         if let Some(begin) = frame {
             end_stream_frame(out, begin);
             debug_assert!(read > 0, "stream frame must not be empty");
@@ -584,9 +606,12 @@ impl Session {
         }
         let live = self.node.live.load();
         let limit = live.settings.client_output_buffer_limit.replica;
-        let backlog_bytes = live.settings.repl_backlog_size;
-        // A partial resync may legitimately start a whole backlog behind.
-        if limit.soft_bytes == 0 || reader.lag_bytes() <= limit.soft_bytes.max(backlog_bytes) {
+        // A partial resync may legitimately start a whole backlog behind, and a full sync further.
+        let is_catching_up = self.pacer.as_ref().is_some_and(StreamPacer::is_effective);
+        if limit.soft_bytes == 0
+            || reader.lag_bytes() <= limit.soft_bytes.max(live.backlog_bytes())
+            || is_catching_up
+        {
             *over_since = None;
             return Ok(());
         }
@@ -625,7 +650,15 @@ impl Session {
         Ok(written)
     }
 
+    /// During a full sync, any traffic shows that the replica is at work.
+    fn on_traffic(&self) {
+        if self.pacer.is_none() {
+            self.replica.write_limit.record_progress();
+        }
+    }
+
     fn on_written(&self, bytes: usize) {
+        self.on_traffic();
         self.connection.client.bytes_out.add(bytes as u64);
         self.node.stats.shared.replication_out.fetch_add(bytes as u64, Ordering::Relaxed);
     }
@@ -637,6 +670,7 @@ impl Session {
             match self.connection.stream.try_read(&mut chunk) {
                 Ok(0) => return Err(SessionError::Closed),
                 Ok(read) => {
+                    self.on_traffic();
                     self.connection.client.bytes_in.add(read as u64);
                     self.input.buffer.extend_from_slice(&chunk[..read]);
                     if self.input.buffer.len() > INPUT_BYTES_MAX {
@@ -705,6 +739,9 @@ impl Session {
             .is_indexing
             .store(std::mem::take(&mut self.reports_indexing), Ordering::Relaxed);
         self.replica.acknowledge(offset);
+        if let Some(pacer) = &mut self.pacer {
+            pacer.on_ack(offset);
+        }
         let durable = durable.map(|durable| durable.min(offset));
         self.replica.set_durable(durable);
         self.node.replication.replicas.ack_notify.notify_waiters();
@@ -716,6 +753,8 @@ impl Session {
         let needs_fsync = self.node.live.load().settings.insync_durable;
         // If only fsynced bytes count, a replica without an AOF confirms nothing.
         let effective_offset = if needs_fsync { durable.unwrap_or(ReplOffset(0)) } else { offset };
+        let end = self.node.replication.offset();
+        self.node.in_sync.successors.on_ack(epoch, from, offset, end);
         self.node.in_sync.on_ack(epoch, from, effective_offset);
         if let Some(sent) = stamp {
             // A replica with a stalled disk lags, and leaves the in-sync set.

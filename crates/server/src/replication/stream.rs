@@ -5,6 +5,8 @@
 //! A snapshot or a promotion therefore finds the data and the log at the same offset. An
 //! acknowledgement reports the end of the log, so it never covers bytes that are not applied.
 
+use std::cell::Cell;
+use std::pin::pin;
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -18,7 +20,7 @@ use slotward_topology::SlotMarker;
 use slotward_types::{Millis, ReplOffset};
 use slotward_verify::Mark;
 use smallvec::SmallVec;
-use tokio::time::{Instant, MissedTickBehavior, interval};
+use tokio::time::{Instant, Interval, MissedTickBehavior, interval};
 
 use crate::execution::apply::{Applier, ApplyError, BatchApplier, Failure, OnHang, UnitBatch};
 use crate::execution::script;
@@ -40,6 +42,11 @@ const UNITS_PER_PARSE: usize = 64;
 /// Time limit for draining received data before closing the link.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(200);
 
+/// Time after which the applier lets its thread's other tasks run.
+const TIME_SLICE: Duration = Duration::from_millis(5);
+/// Interval at which progress is acknowledged. The master paces its writers by it.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(25);
+
 /// A link whose stream is being applied.
 pub(super) struct Streaming<'f> {
     pub(super) follower: &'f Follower,
@@ -51,6 +58,23 @@ pub(super) struct Streaming<'f> {
     pub(super) freshness: Freshness,
     /// An acknowledged offset that was not durable yet. It is acknowledged again after the fsync.
     pub(super) pending_fsync_ack: Option<ReplOffset>,
+    pub(super) last_ack: Cell<LastAck>,
+    pub(super) progress_ticks: Interval,
+}
+
+/// The timer for [`Streaming::progress_ticks`].
+pub(super) fn progress_ticks() -> Interval {
+    let mut ticks = interval(PROGRESS_INTERVAL);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    ticks
+}
+
+/// What was last acknowledged on a link.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct LastAck {
+    offset: ReplOffset,
+    /// The newest stamp that was echoed.
+    stamp: Option<u64>,
 }
 
 /// Streaming ends only with an error.
@@ -73,6 +97,8 @@ impl Streaming<'_> {
             // A replica cannot refuse writes, so its stream waits until the tier works again.
             let is_paused =
                 is_overflowing || self.follower.node.is_above_limit_with_tier(TierStatus::Stalled);
+            let has_progress =
+                self.follower.node.replication.log.end() > self.last_ack.get().offset;
             tokio::select! {
                 biased;
                 _ = targets.changed() => {
@@ -80,14 +106,11 @@ impl Streaming<'_> {
                     return Err(LinkError::Replaced);
                 }
                 () = link.notify.notified() => {
-                    let lease_ack = link.lease_ack.lock().take();
-                    // An acknowledgement meant for an earlier master would be a false promise to
-                    // this one (rule 8).
-                    let ours = self.follower.target.members.map(|members| members.replica.epoch);
-                    if let Some((_, sent)) = lease_ack.filter(|(epoch, _)| Some(*epoch) == ours) {
+                    if let Some(sent) = self.follower.take_lease_ack() {
                         self.acknowledge(Some(sent)).await?;
                     }
                 }
+                _ = self.progress_ticks.tick(), if has_progress => self.acknowledge(None).await?,
                 () = self.follower.node.persistence.aof.synced().notified(), if self.pending_fsync_ack.is_some() => {
                     if self.follower.node.persistence.aof.durable_offset() >= self.pending_fsync_ack {
                         self.pending_fsync_ack = None;
@@ -182,7 +205,7 @@ impl Streaming<'_> {
         // Reuse the buffer.
         self.wire.received = received;
         self.wire.received.clear();
-        match self.apply_units().await {
+        match self.apply_and_report().await {
             Ok(requested) => ack_wanted |= requested,
             // The data matches the log, so the next link can resume.
             Err(LinkError::Apply(error)) if error.is_interrupted => {
@@ -215,45 +238,67 @@ impl Streaming<'_> {
         Ok(())
     }
 
-    /// Applies all complete units. Returns whether the master requested an acknowledgement.
-    async fn apply_units(&mut self) -> Result<bool, LinkError> {
-        let node = &self.follower.node;
-        let mut append = |batch: &UnitBatch, _: &[Failure]| {
-            if batch.has_attachments {
-                apply_notes(node, batch.bytes());
-            }
-            let end =
-                node.replication.log.append_verbatim(batch.bytes(), batch.db, Target::Barrier);
-            assert_eq!(end, batch.end, "a replica's log offset must match its master's");
-        };
-        let batches = &mut self.batches;
-        let mut ack_wanted = false;
+    /// Applies all complete units, and shows the master meanwhile that this node is at work. Returns
+    /// whether the master requested an acknowledgement.
+    async fn apply_and_report(&mut self) -> Result<bool, LinkError> {
+        let replication = &self.follower.node.replication;
+        let acks = Acks { follower: self.follower, wire: &self.wire, last: &self.last_ack };
+        let progress =
+            || (replication.log.end(), replication.applied_slices.load(Ordering::Relaxed));
+        let mut reported = progress();
+        let mut applying = pin!(apply_units(self.follower, &mut self.parser, &mut self.batches));
         loop {
-            let units = match self.parser.next_units(UNITS_PER_PARSE) {
-                Ok(units) if !units.is_empty() => units,
-                end => {
-                    batches.finish(&mut append).await.map_err(|failure| failure.error)?;
-                    return Ok(end.map(|_| ack_wanted)?);
+            tokio::select! {
+                biased;
+                _ = self.progress_ticks.tick() => {
+                    // A node that waits for a hung disk must leave the in-sync set.
+                    if std::mem::replace(&mut reported, progress()) != reported {
+                        acks.report_progress().await;
+                    }
                 }
-            };
-            for unit in units.iter() {
-                ack_wanted |= unit.ack_requested;
-                let is_data = !unit.is_empty()
-                    || (!unit.is_control && Record::from_unit(unit.bytes()).is_none());
-                if !(is_data && batches.try_queue(&unit)) {
-                    batches.finish(&mut append).await.map_err(|failure| failure.error)?;
-                    apply_alone(&self.follower.worker, &unit).await?;
-                } else if batches.is_full() {
-                    batches.submit(&mut append).await.map_err(|failure| failure.error)?;
-                }
+                outcome = &mut applying => return outcome,
             }
         }
     }
 
     /// Acknowledges our offset, echoing the master's stamp if given.
     pub(super) async fn acknowledge(&self, sent: Option<u64>) -> Result<(), LinkError> {
+        Acks { follower: self.follower, wire: &self.wire, last: &self.last_ack }.send(sent).await
+    }
+}
+
+impl Follower {
+    /// The stamp that the state machine has promised to this master, and that is not echoed yet.
+    fn take_lease_ack(&self) -> Option<u64> {
+        let (epoch, sent) = self.link().lease_ack.lock().take()?;
+        // An acknowledgement meant for an earlier master would be a false promise to this one (rule 8).
+        (self.target.members?.replica.epoch == epoch).then_some(sent)
+    }
+}
+
+/// The sending half of a link.
+struct Acks<'s> {
+    follower: &'s Follower,
+    wire: &'s Wire,
+    last: &'s Cell<LastAck>,
+}
+
+impl Acks<'_> {
+    /// Shows the master that a long backlog is being applied.
+    ///
+    /// New stamps wait behind that backlog, so the last one is repeated. That promises nothing new, but
+    /// keeps this node in the in-sync set.
+    async fn report_progress(&self) {
+        let stamp = self.follower.take_lease_ack().or(self.last.get().stamp);
+        // What was received is applied even if the link has failed. The next read reports that.
+        let _sent = self.send(stamp).await;
+    }
+
+    async fn send(&self, sent: Option<u64>) -> Result<(), LinkError> {
         let node = &self.follower.node;
-        let offset = node.replication.log.end().to_string();
+        let end = node.replication.log.end();
+        self.last.set(LastAck { offset: end, stamp: sent.or(self.last.get().stamp) });
+        let offset = end.to_string();
         let durable = node.persistence.aof.durable_offset();
         let mut words = vec![b"REPLCONF".to_vec(), b"ACK".to_vec(), offset.clone().into()];
         if let Some(durable) = durable {
@@ -269,6 +314,50 @@ impl Streaming<'_> {
         }
         encode_command(&mut out, words.iter().map(Vec::as_slice));
         self.wire.write(&out).await
+    }
+}
+
+/// Applies all complete units. Returns whether the master requested an acknowledgement.
+async fn apply_units(
+    follower: &Follower,
+    parser: &mut StreamParser,
+    batches: &mut BatchApplier,
+) -> Result<bool, LinkError> {
+    let node = &follower.node;
+    let mut append = |batch: &UnitBatch, _: &[Failure]| {
+        if batch.has_attachments {
+            apply_notes(node, batch.bytes());
+        }
+        let end = node.replication.log.append_verbatim(batch.bytes(), batch.db, Target::Barrier);
+        assert_eq!(end, batch.end, "a replica's log offset must match its master's");
+    };
+    let mut yielded_at = Instant::now();
+    let mut ack_wanted = false;
+    loop {
+        let units = match parser.next_units(UNITS_PER_PARSE) {
+            Ok(units) if !units.is_empty() => units,
+            end => {
+                batches.finish(&mut append).await.map_err(|failure| failure.error)?;
+                return Ok(end.map(|_| ack_wanted)?);
+            }
+        };
+        for unit in units.iter() {
+            ack_wanted |= unit.ack_requested;
+            let is_data =
+                !unit.is_empty() || (!unit.is_control && Record::from_unit(unit.bytes()).is_none());
+            if !(is_data && batches.try_queue(&unit)) {
+                batches.finish(&mut append).await.map_err(|failure| failure.error)?;
+                apply_alone(&follower.worker, &unit).await?;
+            } else if batches.is_full() {
+                batches.submit(&mut append).await.map_err(|failure| failure.error)?;
+            } else {
+                continue;
+            }
+            if yielded_at.elapsed() >= TIME_SLICE {
+                tokio::task::yield_now().await;
+                yielded_at = Instant::now();
+            }
+        }
     }
 }
 

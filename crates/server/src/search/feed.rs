@@ -23,7 +23,7 @@ use super::linking::link_vector_backlog;
 use super::renames::Rename;
 use super::scan::is_document;
 use crate::platform::barrier::Participant;
-use crate::platform::threads::{Yielder, lower_priority};
+use crate::platform::threads::{Yielder, allow_preemption};
 use crate::platform::{clock, memory};
 
 /// The indexing time slice.
@@ -205,7 +205,7 @@ impl Search {
 /// If the thread cannot be spawned.
 pub(crate) fn start(search: Arc<Search>, participant: Participant) -> std::io::Result<()> {
     let run = move || {
-        lower_priority();
+        allow_preemption();
         let mut period = POLL_INTERVAL;
         let mut yielder = Yielder::new();
         let mut maintenance_at = Instant::now();

@@ -15,7 +15,7 @@ pub(super) fn thread_count() -> usize {
 }
 
 /// A thread pool that includes its creating thread, so the creator never waits for a job that has
-/// not started. The other threads inherit the creator's low priority.
+/// not started.
 pub(super) struct IndexingPool(ThreadPool);
 
 impl IndexingPool {

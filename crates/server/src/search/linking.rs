@@ -41,7 +41,7 @@ pub(super) fn link_vector_backlog(
     };
     thread::scope(|scope| {
         for _ in 1..thread_count() {
-            // The thread inherits our low priority. If spawning fails, the others do its work.
+            // If spawning fails, the others do its work.
             let _helper =
                 thread::Builder::new().name("search-link".into()).spawn_scoped(scope, link);
         }

@@ -4,8 +4,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use slotward_keyspace::LargeEntry;
-
 use crate::platform::clock;
 
 /// Above this, writers are delayed so that snapshots can catch up.
@@ -13,8 +11,6 @@ const BYTES_MAX: u64 = 64 << 20;
 /// Maximum delay per batch: a hung disk must not stall all clients.
 const WAIT_MAX: Duration = Duration::from_millis(100);
 const WAIT_STEP: Duration = Duration::from_millis(1);
-/// A snapshot leaves its low priority at a value of this size, whose writers may have to wait.
-const URGENT_ENTRY_BYTES: usize = 1 << 20;
 
 /// Bytes that writers have encoded for running snapshots, ahead of the keyspace scan, and that are
 /// not yet consumed.
@@ -45,11 +41,6 @@ impl Drop for PendingEntry {
     fn drop(&mut self) {
         self.0.large_entries.fetch_sub(1, Ordering::Relaxed);
     }
-}
-
-/// Whether a snapshot that has received this entry must not run at low priority any longer.
-pub(crate) fn needs_priority(entry: &LargeEntry) -> bool {
-    entry.bytes >= URGENT_ENTRY_BYTES
 }
 
 impl Pressure {

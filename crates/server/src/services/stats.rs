@@ -262,6 +262,8 @@ pub(crate) struct SharedCounters {
     pub(crate) memory_exceeded_ms: AtomicU64,
     /// Times that a writer was delayed to stay within `maxmemory`.
     pub(crate) throttled_writes: AtomicU64,
+    /// Times that a writer has waited for a replica that was behind.
+    pub(crate) repl_throttled_writes: AtomicU64,
     /// Allocations that defragmentation moved, and left in place.
     pub(crate) defrag_hits: AtomicU64,
     pub(crate) defrag_misses: AtomicU64,
@@ -277,7 +279,7 @@ pub(crate) struct SharedCounters {
 }
 
 impl SharedCounters {
-    fn all(&self) -> [&AtomicU64; 18] {
+    fn all(&self) -> [&AtomicU64; 19] {
         [
             &self.expired_keys,
             &self.expired_fields,
@@ -290,6 +292,7 @@ impl SharedCounters {
             &self.master_command_errors,
             &self.memory_exceeded_ms,
             &self.throttled_writes,
+            &self.repl_throttled_writes,
             &self.defrag_hits,
             &self.defrag_misses,
             &self.defrag_key_hits,

@@ -61,6 +61,7 @@ impl World {
             indexing: false,
             disk: self.disk_status(proc),
             cannot_persist: false,
+            lag_max: None,
         };
         if let NodeEvent::LeaseAck(ack) = &event {
             self.procs[proc].plane.high_water.on_ack(ack.epoch, ack.from, ack.offset);

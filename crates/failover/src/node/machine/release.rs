@@ -70,6 +70,7 @@ mod tests {
         indexing: false,
         disk: DiskStatus::Healthy,
         cannot_persist: false,
+        lag_max: None,
     };
 
     fn test_member(number: u8) -> Member {

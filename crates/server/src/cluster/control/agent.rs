@@ -507,6 +507,7 @@ impl Agent {
             disk: self.node.persistence.disk.status(),
             cannot_persist: self.node.persistence.aof.write_error().is_some()
                 || self.node.persistence.saves.refuses_writes(&self.node.live.load().settings),
+            lag_max: self.node.live.load().lag_max(),
         };
         let mut effects = std::mem::take(&mut self.effects);
         self.machine.step(clock::boot_now(), data, event, &mut effects);

@@ -3,7 +3,7 @@
 
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 
 use parking_lot::Mutex;
 use slotward_keyspace::{
@@ -18,8 +18,8 @@ use tokio::sync::mpsc;
 
 use super::reports::Progress;
 use crate::node::Node;
-use crate::platform::threads::{Yielder, allow_preemption, at_low_priority, is_starved};
-use crate::services::pressure::{PendingEntry, Pressure, needs_priority};
+use crate::platform::threads::{Yielder, allow_preemption};
+use crate::services::pressure::{PendingEntry, Pressure};
 
 /// Target size of one snapshot part.
 const PART_BYTES: usize = 256 << 10;
@@ -59,7 +59,6 @@ pub(crate) async fn begin<T>(
         offloaded: Mutex::default(),
         progress,
         pressure: node.persistence.pressure.clone(),
-        needs_priority: AtomicBool::new(false),
     });
     let participant = node.barrier.participant();
     // The snapshot and the log reader start in one barrier action, so each write is in exactly one
@@ -81,26 +80,16 @@ pub(crate) async fn begin<T>(
             parts.blocking_send(part).is_ok()
         };
         let mut is_open = true;
-        let mut scan = |is_low_priority: bool| {
-            while is_open && step != WalkStep::Done {
-                let walked = {
-                    let _barrier_guard = participant.enter();
-                    keyspace.walk_snapshot(id, &mut cursor, SCAN_ENTRIES)
-                };
-                sink.pressure.record_progress();
-                if is_low_priority && (sink.needs_priority.load(Ordering::Relaxed) || is_starved())
-                {
-                    return;
-                }
-                step = walked;
-                let bytes_min = if step == WalkStep::Done { 1 } else { PART_BYTES };
-                is_open = sink.send_part(bytes_min, &mut send_part);
-                yielder.after_walk(step);
-            }
-        };
-        // Without a second thread, this one does all the work.
-        let _spawned = at_low_priority(|| scan(true));
-        scan(false);
+        while is_open && step != WalkStep::Done {
+            step = {
+                let _barrier_guard = participant.enter();
+                keyspace.walk_snapshot(id, &mut cursor, SCAN_ENTRIES)
+            };
+            sink.pressure.record_progress();
+            let bytes_min = if step == WalkStep::Done { 1 } else { PART_BYTES };
+            is_open = sink.send_part(bytes_min, &mut send_part);
+            yielder.after_walk(step);
+        }
         keyspace.end_snapshot(id);
         if is_open && sink.send_offloaded(keyspace, &mut send_part) {
             send_part(END_OF_PARTS);
@@ -119,8 +108,6 @@ struct Sink {
     offloaded: Mutex<OffloadedEntries>,
     progress: Arc<Progress>,
     pressure: Arc<Pressure>,
-    /// Whether writers may be waiting, so that the scan must not run at low priority.
-    needs_priority: AtomicBool,
 }
 
 impl SnapshotSink for Sink {
@@ -141,7 +128,6 @@ impl SnapshotSink for Sink {
     fn large(&self, entry: LargeEntry) {
         if self.slots.binary_search(&slot_of(&entry.key)).is_ok() {
             self.progress.keys_copied.fetch_add(1, Ordering::Relaxed);
-            self.needs_priority.fetch_or(needs_priority(&entry), Ordering::Relaxed);
             self.large_entries.lock().push((entry, self.pressure.add_large_entry()));
         }
     }

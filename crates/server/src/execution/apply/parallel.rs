@@ -10,6 +10,7 @@
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use slotward_replication::Unit;
@@ -27,6 +28,12 @@ use crate::platform::threads;
 /// A batch is full at this many units or arguments: about a millisecond of work.
 const UNITS_MAX: usize = 2048;
 const WEIGHT_MAX: usize = 16 << 10;
+/// Batches of slow commands get smaller, so that each takes about this long. The log, and with it
+/// the acknowledged offset, advances only between batches.
+const BATCH_TIME: Duration = Duration::from_millis(10);
+/// The most units in a batch of unknown commands, and the factor by which fast batches grow.
+const FIRST_UNITS_MAX: usize = 64;
+const GROWTH_FACTOR: usize = 8;
 /// Arguments per thread at which waking it pays off.
 const WEIGHT_PER_THREAD: usize = 512;
 /// Parsing cannot feed more threads.
@@ -50,6 +57,8 @@ pub(crate) struct BatchApplier {
     pub(crate) is_behind: bool,
     pub(crate) on_hang: OnHang,
     filling: UnitBatch,
+    /// The number of units at which the current batch is full.
+    units_max: usize,
     /// The buffers of the last batch that ran on several threads.
     spare: UnitBatch,
     running: Option<(Arc<SharedBatch>, LongBarrierGuard)>,
@@ -65,6 +74,7 @@ impl BatchApplier {
             is_behind: false,
             on_hang: OnHang::Wait,
             filling: UnitBatch::default(),
+            units_max: FIRST_UNITS_MAX,
             spare: UnitBatch::default(),
             running: None,
             may_add_rules: MayAddRules::default(),
@@ -93,7 +103,7 @@ impl BatchApplier {
     /// Whether the current batch should be submitted.
     #[inline]
     pub(crate) fn is_full(&self) -> bool {
-        self.filling.len() >= UNITS_MAX || self.filling.weight() >= WEIGHT_MAX
+        self.filling.len() >= self.units_max || self.filling.weight() >= WEIGHT_MAX
     }
 
     /// Completes the previous batch, and starts the current one.
@@ -101,6 +111,25 @@ impl BatchApplier {
     /// # Errors
     /// The first command that failed. Nothing is left to apply: any later batch is discarded.
     pub(crate) async fn submit(&mut self, on_applied: &mut impl OnApplied) -> Result<(), Failure> {
+        let units = self.filling.len();
+        if units == 0 {
+            return self.join_and_start(on_applied).await;
+        }
+        let started_at = Instant::now();
+        let outcome = self.join_and_start(on_applied).await;
+        let elapsed = started_at.elapsed();
+        if elapsed > BATCH_TIME {
+            self.units_max =
+                ((units as f64 * BATCH_TIME.div_duration_f64(elapsed)) as usize).max(1);
+        } else if elapsed < BATCH_TIME / GROWTH_FACTOR as u32 {
+            self.units_max = self.units_max.max(units * GROWTH_FACTOR).min(UNITS_MAX);
+        } else if elapsed < BATCH_TIME / 2 {
+            self.units_max = self.units_max.max(units * 2).min(UNITS_MAX);
+        }
+        outcome
+    }
+
+    async fn join_and_start(&mut self, on_applied: &mut impl OnApplied) -> Result<(), Failure> {
         self.join(on_applied).await.inspect_err(|_| self.filling.clear())?;
         if self.filling.bytes().is_empty() {
             return Ok(());
@@ -178,6 +207,9 @@ impl BatchApplier {
     pub(crate) async fn finish(&mut self, on_applied: &mut impl OnApplied) -> Result<(), Failure> {
         self.may_add_rules = MayAddRules::default();
         self.submit(on_applied).await?;
+        if !self.is_behind {
+            self.units_max = self.units_max.min(FIRST_UNITS_MAX);
+        }
         self.join(on_applied).await
     }
 

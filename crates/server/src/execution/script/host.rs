@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 
 use slotward_commands::{Access, CmdError, CommandId, CommandLookup, Flags, KeyShape};
 use slotward_keyspace::{Db, ExpiryPolicy, Key, Locked};
-use slotward_resp::{Args, Reply};
+use slotward_resp::{Args, ErrorCode, Reply};
 use slotward_script::{CallOutcome, Host, PropagationTargets, ScriptFlags, Tick};
 use slotward_types::Slot;
 
@@ -21,6 +21,7 @@ use crate::execution::data_command::DataCall;
 use crate::execution::execute::ExecutionContext;
 use crate::execution::locking::ExclusiveGuard;
 use crate::execution::pending_effects::PendingEffects;
+use crate::execution::undo::out_of_memory_error;
 use crate::node::Node;
 use crate::platform::barrier::LongBarrierGuard;
 use crate::platform::clock::{self, Ticks};
@@ -34,6 +35,8 @@ const SLICE_MICROS: f64 = 100.0;
 const BARRIER_GRACE_SLICES: u64 = SHORT_RUN.as_micros() as u64 / SLICE_MICROS as u64;
 
 pub(super) const KILLED: &str = "ERR Script killed by user with SCRIPT KILL...";
+pub(super) const INTERRUPTED: &str =
+    "ERR The script was interrupted by a shutdown or a failover, and has changed no key";
 /// Ends an abandoned attempt, whose reply is discarded.
 const ABANDONED: &str = "ERR The script will run again";
 const NOT_LOCAL: &str = "ERR Script attempted to access a non local key in a cluster node";
@@ -84,6 +87,11 @@ pub(super) struct Session {
     /// `maxmemory` was exceeded when the script started.
     pub(super) is_out_of_memory: bool,
     pub(super) has_written: bool,
+    pub(super) in_transaction: bool,
+    /// The node has ended the script: see [`Session::must_abort`].
+    pub(super) is_interrupted: bool,
+    /// A command has failed because of a limit of the node, which the script could not foresee.
+    pub(super) has_hit_limit: bool,
     /// With a tier: whether a write has run, or an enclosing transaction may have run one.
     /// `has_written` is set before the first write waits for its values.
     pub(super) has_run_write: bool,
@@ -121,6 +129,9 @@ impl Session {
             read_only: false,
             is_out_of_memory: false,
             has_written: false,
+            in_transaction: false,
+            is_interrupted: false,
+            has_hit_limit: false,
             has_run_write: false,
             skips_propagation: false,
             slice_start: now,
@@ -173,12 +184,26 @@ impl Session {
                 || !node.barrier.has_pending_action())
     }
 
-    /// Whether the script must abort.
-    pub(super) fn must_abort(&self, context: &ExecutionContext<'_>) -> bool {
-        self.is_killed()
-            || context.is_abandoned()
-            || context.node.role.load() != context.admission.role
-            || context.node.process.shutdown.is_stopping()
+    /// Whether the script must abort. A shutdown or a role change ends it only if no write remains.
+    pub(super) fn must_abort(&mut self, context: &ExecutionContext<'_>) -> bool {
+        if self.is_killed() || context.is_abandoned() {
+            return true;
+        }
+        let leaves_nothing = context.can_undo()
+            || self.sandbox.is_some()
+            || !(self.has_written || self.in_transaction);
+        self.is_interrupted |= leaves_nothing && self.is_in_the_way(context);
+        self.is_interrupted
+    }
+
+    /// Whether a shutdown or a role change waits for the script.
+    fn is_in_the_way(&self, context: &ExecutionContext<'_>) -> bool {
+        let role = &context.node.role;
+        let admitted_as = context.admission.role;
+        role.load() != admitted_as
+            || self.handle.as_ref().is_some_and(|handle| {
+                handle.is_asked_to_stop() || (handle.is_busy() && !role.holds_lease(admitted_as))
+            })
     }
 
     pub(super) fn is_killed(&self) -> bool {
@@ -230,7 +255,10 @@ impl Host for ScriptHost<'_, '_> {
         let node = self.context.node;
         let (id, text) = match node.commands.find(argv) {
             CommandLookup::Command(id) => match self.run(id, argv, reply) {
-                Ok(()) => return CallOutcome::Replied,
+                Ok(()) => {
+                    self.session.has_hit_limit |= out_of_memory_error(reply.as_bytes()).is_some();
+                    return CallOutcome::Replied;
+                }
                 Err(CallError::WouldBlock) => return CallOutcome::WouldBlock,
                 Err(CallError::Refused(text)) => (Some(id), text),
                 Err(CallError::Abandoned) => {
@@ -240,6 +268,8 @@ impl Host for ScriptHost<'_, '_> {
             },
             _ => (None, "ERR Unknown Redis command called from script".into()),
         };
+        self.session.has_hit_limit |=
+            ErrorCode::of(&text) == ErrorCode::Oom || self.session.multi_slot_timed_out;
         let stats = &self.context.worker.stats;
         if let Some(id) = id {
             stats.command(id.index()).rejected.add(1);
@@ -295,6 +325,9 @@ impl ScriptHost<'_, '_> {
         if self.context.is_abandoned() {
             return Err(CallError::Abandoned);
         }
+        if self.session.is_interrupted {
+            return Err(INTERRUPTED.into());
+        }
         let info = *self.context.node.commands.info(id);
         self.context.check_mergeable(id, info.flags)?;
         self.admit(&info, argv)?;
@@ -319,9 +352,7 @@ impl ScriptHost<'_, '_> {
         if self.context.node.tier().is_some() {
             self.require_values(id, argv)?;
         }
-        if self.context.conn.speculation.is_some()
-            && !self.context.prepare_undo((id, info), argv, &mut self.session.locks.locked)
-        {
+        if !self.context.prepare_command((id, info), argv, &mut self.session.locks.locked) {
             self.lock_exclusively()?;
         }
         if matches!(info.exec, Exec::Module(_)) {
@@ -344,6 +375,12 @@ impl ScriptHost<'_, '_> {
             inner.finish_command(id, start, outcome, argv);
         } else {
             inner.run_queued(id, argv, &mut session.locks.locked);
+            if let Some(slot) = inner.effects.take_needed_slots().pop() {
+                // Only a command that locks on demand asks for a slot, and it has changed nothing.
+                reply.truncate(start);
+                session.waiting_for = Some(ScriptWait::Slot(slot));
+                return Err(CallError::WouldBlock);
+            }
         }
         // In an active region, the write crosses in any case, so the replicas need it too.
         if session.skips_propagation
@@ -413,6 +450,10 @@ impl ScriptHost<'_, '_> {
         let node = self.context.node;
         if self.session.local_keys.is_some() {
             self.check_open_slot(id, argv)?;
+        }
+        // A module's command cannot be repeated after waiting for a slot.
+        if info.locks_on_demand && self.session.module_depth == 0 {
+            return self.lock_exclusively().map(|()| None);
         }
         if info.exec.needs_whole_keyspace() && !has_key_args(node, id) {
             return self.lock_all_slots().map(|()| None);

@@ -15,7 +15,8 @@
 //! the script may only try-lock the multi-slot lock, because it already holds a slot.
 //!
 //! **Invariants:** a script's effects are appended to the log atomically, under all its locks; a
-//! started script runs to completion even if its connection closes.
+//! script that has written runs to completion, even if its connection closes, unless it is
+//! [undone](super::undo) or the process exits.
 //!
 //! [`Barrier::multi_slot_lock`]: crate::platform::barrier::Barrier::multi_slot_lock
 

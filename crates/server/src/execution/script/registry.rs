@@ -1,8 +1,8 @@
 //! The node's script cache, functions and long-running scripts.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
@@ -227,6 +227,15 @@ impl Scripts {
         Ok(())
     }
 
+    /// Asks the scripts that have run for `run_time_min` to stop, if they can do so without leaving a
+    /// write. Returns the longest time for which one has gone on regardless.
+    pub(crate) fn ask_to_stop(&self, run_time_min: Duration) -> Duration {
+        let running = self.running.lock();
+        let slow = running.iter().filter(|handle| handle.running_for() >= run_time_min);
+        let waits = slow.map(|handle| handle.asked_to_stop_at.get_or_init(Instant::now).elapsed());
+        waits.max().unwrap_or_default()
+    }
+
     /// The longest-running function or, if no function is running, the longest-running script.
     pub(crate) fn longest_running(&self) -> Option<Arc<ScriptHandle>> {
         let running = self.running.lock();
@@ -247,6 +256,8 @@ pub(crate) struct ScriptHandle {
     /// 0, `WRITTEN` or `KILLED`. The first transition wins.
     kill_state: AtomicU8,
     kill_notify: Notify,
+    /// When a shutdown has asked the script to stop.
+    asked_to_stop_at: OnceLock<Instant>,
 }
 
 const WRITTEN: u8 = 1;
@@ -276,6 +287,7 @@ impl ScriptHandle {
             busy: AtomicBool::new(false),
             kill_state: AtomicU8::new(0),
             kill_notify: Notify::new(),
+            asked_to_stop_at: OnceLock::new(),
         }
     }
 
@@ -290,6 +302,10 @@ impl ScriptHandle {
 
     pub(super) fn is_killed(&self) -> bool {
         self.kill_state.load(Ordering::Acquire) == KILLED
+    }
+
+    pub(super) fn is_asked_to_stop(&self) -> bool {
+        self.asked_to_stop_at.get().is_some()
     }
 
     /// Completes when the script is killed.

@@ -12,7 +12,7 @@ use slotward_types::Slot;
 
 use super::debug;
 use super::history::{Run, SHORT_RUN};
-use super::host::{ScriptHost, ScriptLocks, ScriptWait, Session};
+use super::host::{INTERRUPTED, ScriptHost, ScriptLocks, ScriptWait, Session};
 use super::machines::Interpreter;
 use super::registry::ScriptHandle;
 use super::thread::{OFFLOAD_AFTER, ScriptThread};
@@ -112,6 +112,7 @@ impl ExecutionContext<'_> {
         let RunningScript {
             mut interpreter, mut session, id, saved, started_at, reply_start, ..
         } = running;
+        session.has_hit_limit |= interpreter.machine.take_out_of_memory();
         let outcome = interpreter.machine.take_outcome();
         self.conn.db = saved.db;
         self.effects.set_scripted(false);
@@ -158,9 +159,15 @@ impl ExecutionContext<'_> {
         saved: &SavedConnState,
         session: &mut Session,
     ) {
+        let outcome = self.check_cut_short(outcome, session);
         if !saved.in_transaction {
-            self.end_speculation();
-            self.append_script_effects(session);
+            if self.failure_to_undo().is_some() {
+                self.undo(&mut session.locks.locked);
+            } else {
+                self.end_speculation();
+                self.end_undo();
+                self.append_script_effects(session);
+            }
         }
         let outcome = match outcome {
             ScriptOutcome::Replied => Ok(()),
@@ -180,6 +187,22 @@ impl ExecutionContext<'_> {
         {
             self.conn.unserved_slots.extend(contended.ready);
         }
+    }
+
+    /// Records it in the undo log if the node has ended the script. A script that fails by itself
+    /// keeps its writes, as in Redis.
+    #[inline]
+    fn check_cut_short(&mut self, outcome: ScriptOutcome, session: &Session) -> ScriptOutcome {
+        if session.is_interrupted {
+            self.note_interruption(INTERRUPTED);
+            return ScriptOutcome::Failed { text: INTERRUPTED.to_owned(), is_counted: false };
+        }
+        if let ScriptOutcome::Failed { text, .. } = &outcome
+            && session.has_hit_limit
+        {
+            self.note_failure(text);
+        }
+        outcome
     }
 
     pub(super) fn append_script_effects(&mut self, session: &Session) {
@@ -222,10 +245,9 @@ pub(crate) async fn run_to_completion(
     let mut thread = None::<ScriptThread>;
     loop {
         wait(batch, &mut running.session).await;
+        let must_abort = running.session.must_abort(&batch.context());
         step = match &mut thread {
-            Some(thread)
-                if step == Step::Paused && !running.session.must_abort(&batch.context()) =>
-            {
+            Some(thread) if step == Step::Paused && !must_abort => {
                 (running.interpreter, step) = thread.run(running.interpreter).await;
                 if step == Step::Done {
                     tracking::restore_pending(running.session.invalidations.take());

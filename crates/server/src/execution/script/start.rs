@@ -115,9 +115,13 @@ impl ExecutionContext<'_> {
             }
         };
         let mut session = Session::new(locks.take().expect("locked above"), *self.last_tick);
-        if !in_transaction && self.must_speculate(&callee, &session.locks) {
-            self.begin_speculation();
+        if !in_transaction {
+            self.begin_undo();
+            if self.must_speculate(&callee, &session.locks) {
+                self.begin_speculation();
+            }
         }
+        session.in_transaction = in_transaction;
         session.has_speculated = self.conn.speculation.is_some();
         session.has_run_write = in_transaction;
         session.sandbox = sandbox;

@@ -14,7 +14,7 @@ use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 
 use super::machines::Interpreter;
 use super::registry::ScriptHandle;
-use crate::platform::threads::lower_priority;
+use crate::platform::threads::allow_preemption;
 
 /// Run time after which a script gets its own thread.
 pub(super) const OFFLOAD_AFTER: Duration = Duration::from_millis(2);
@@ -35,7 +35,8 @@ impl ScriptThread {
         let (to_worker, from_thread) = unbounded_channel();
         let thread = std::thread::Builder::new().name("script".into()).stack_size(256 << 10);
         let spawned = thread.spawn(move || {
-            lower_priority();
+            // The script holds slots, so it needs a fair share of the CPU.
+            allow_preemption();
             for mut interpreter in from_worker {
                 let step = run_slice(&mut interpreter, &handle);
                 if to_worker.send((interpreter, step)).is_err() {

@@ -114,11 +114,11 @@ impl Session {
 }
 
 /// Reads the values that the script has asked for.
-pub(super) async fn wait_for_values(batch: &Batch<'_>, session: &mut Session) {
+pub(super) async fn wait_for_values(batch: &mut Batch<'_>, session: &mut Session) {
     let node = &batch.worker.node;
     let tier = node.tier().expect("only a tier makes scripts wait");
-    let handle = session.handle.as_ref().expect("a suspended script is registered");
-    let values = session.values.as_mut().expect("the script has asked for values");
+    let handle = session.handle.clone().expect("a suspended script is registered");
+    let mut values = session.values.take().expect("the script has asked for values");
     let locations = std::mem::take(&mut values.wanted);
     tier.load_waits.fetch_add(1, Ordering::Relaxed);
     let is_exclusive = session.locks.exclusive.is_some();
@@ -131,16 +131,15 @@ pub(super) async fn wait_for_values(batch: &Batch<'_>, session: &mut Session) {
             values.held = reads;
             break;
         }
-        check_busy(batch, handle);
-        // A script that has written must not stop halfway, unless its master has been replaced.
-        let is_demoted = batch.admission.role.is_master() && !node.role.load().is_master();
-        let may_fail = !session.has_run_write || is_demoted;
-        if handle.is_killed() {
+        check_busy(batch, &handle);
+        // A script that has written must not stop halfway, unless it will be undone.
+        if session.must_abort(&batch.context()) {
             values.error = Some(KILLED);
-        } else if may_fail && tier.is_read_hung.load(Ordering::Relaxed) {
+        } else if !session.has_run_write && tier.is_read_hung.load(Ordering::Relaxed) {
             values.error = Some(DISK_HUNG);
         }
     }
+    session.values = Some(values);
     if is_exclusive {
         tier.delays_multi_slot_lock.store(false, Ordering::Relaxed);
     }

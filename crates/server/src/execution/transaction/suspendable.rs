@@ -8,7 +8,10 @@ use slotward_keyspace::Locked;
 use slotward_resp::Args;
 use slotward_types::Slot;
 
-use super::{Attempt, LockRequirements, Transaction, begin, end, execabort_error, reply_error};
+use super::{
+    Attempt, LockRequirements, Transaction, abort_after_failure, begin, end, execabort_error,
+    reply_error,
+};
 use crate::execution::batch::Batch;
 use crate::execution::call::Exec;
 use crate::execution::conn::CloseReason;
@@ -71,11 +74,13 @@ pub(super) async fn try_exec(
             exclusive = true;
             continue;
         }
+        batch.context().begin_undo();
         if is_speculative {
             batch.context().begin_speculation();
         }
         if !begin(batch, transaction, watched, needs, &mut locks.locked) {
             batch.context().end_speculation();
+            batch.context().end_undo();
             return Ok(Attempt::Done);
         }
         if run(batch, transaction, (locks, barrier_guard), &mut killed).await {
@@ -112,9 +117,9 @@ async fn run<'w>(
             continue;
         }
         let info = *context.node.commands.info(id);
+        let start = context.reply.len();
         if let Exec::Script(invocation) = info.exec {
             let mut lent = Some(locks);
-            let start = context.reply.len();
             script::run_queued(batch, id, invocation, argv, &mut lent, &mut barrier_guard).await;
             locks = lent.expect("a script returns its locks");
             if let Some(speculation) = &mut batch.conn.speculation
@@ -123,11 +128,12 @@ async fn run<'w>(
                 killed.insert(index, batch.scratch.reply.as_bytes()[start..].to_vec());
             }
         } else if matches!(info.exec, Exec::Module(_)) {
+            context.prepare_undo((id, &info), argv, &mut locks.locked);
             locks =
                 Box::pin(script::module::run_locked(batch, id, argv, locks, &mut barrier_guard))
                     .await;
         } else {
-            if !context.prepare_undo((id, &info), argv, &mut locks.locked) {
+            if !context.prepare_command((id, &info), argv, &mut locks.locked) {
                 locks.exclusive = context.try_exclusive();
             }
             if !context.is_abandoned() {
@@ -138,6 +144,10 @@ async fn run<'w>(
             batch.context().roll_back(&mut locks.locked);
             drop(locks);
             return false;
+        }
+        if abort_after_failure(batch, start, &mut locks.locked) {
+            drop(locks);
+            return true;
         }
     }
     batch.context().end_speculation();

@@ -28,9 +28,9 @@ use slotward_types::{Epoch, Slot, slot_of};
 use crate::node::Node;
 use crate::platform::barrier::Participant;
 use crate::platform::clock;
-use crate::platform::threads::{Yielder, allow_preemption, at_low_priority, is_starved};
+use crate::platform::threads::{Yielder, allow_preemption};
+use crate::services::pressure::PendingEntry;
 pub(crate) use crate::services::pressure::Pressure;
-use crate::services::pressure::{PendingEntry, needs_priority};
 use crate::services::regions::POSITIONS_AUX;
 use crate::services::regions::active::NOTE_AUX;
 pub(crate) use save::{
@@ -62,8 +62,6 @@ pub(crate) struct Progress {
     /// Bytes encoded by copy-on-write, before the scan reached them.
     pub(crate) cow_bytes: AtomicU64,
     stopped: AtomicBool,
-    /// Whether writers may be waiting, so that the snapshot must not run at low priority.
-    needs_priority: AtomicBool,
 }
 
 impl Progress {
@@ -76,14 +74,6 @@ impl Progress {
     pub(crate) fn fraction_done(&self) -> f64 {
         let total = self.keys_total.load(Ordering::Relaxed).max(1);
         (self.keys.load(Ordering::Relaxed) as f64 / total as f64).min(1.0)
-    }
-
-    /// Call on a thread with a low priority.
-    fn needs_priority(&self) -> bool {
-        if is_starved() {
-            self.needs_priority.store(true, Ordering::Relaxed);
-        }
-        self.needs_priority.load(Ordering::Relaxed)
     }
 
     /// Whether the snapshot was cancelled.
@@ -270,7 +260,6 @@ impl SnapshotSink for Sink {
 
     fn large(&self, entry: LargeEntry) {
         if self.includes(&entry.key) {
-            self.progress.needs_priority.fetch_or(needs_priority(&entry), Ordering::Relaxed);
             self.large_entries.lock().push((entry, self.pressure.add_large_entry()));
         }
     }
@@ -331,7 +320,7 @@ pub(crate) struct Snapshot {
 
 impl Snapshot {
     /// Scans the keyspace, passing each chunk to `emit`. Returns the total size in bytes. Call on a
-    /// dedicated thread with normal priority.
+    /// dedicated thread.
     ///
     /// # Errors
     /// If `emit` fails or the snapshot is cancelled.
@@ -358,10 +347,7 @@ impl Snapshot {
             self.sink.writer.lock().aux(NOTE_AUX, &note.encode());
             self.emit_chunks(&mut yielder, &mut emit)?;
         }
-        let should_stop = || progress.needs_priority() || pressure.is_urgent();
-        at_low_priority(|| self.scan(&mut cursor, &mut emit, should_stop))??;
-        progress.needs_priority.fetch_or(pressure.is_urgent(), Ordering::Relaxed);
-        self.scan(&mut cursor, &mut emit, || false)?;
+        self.scan(&mut cursor, &mut emit)?;
         // The sink receives no more entries after this call.
         self.node.keyspace.end_snapshot(self.id);
         self.sink.flush_side_buffers();
@@ -379,12 +365,10 @@ impl Snapshot {
         Ok(bytes)
     }
 
-    /// Scans until the end, or until `should_stop` holds.
     fn scan(
         &self,
         cursor: &mut WalkCursor,
         emit: &mut (dyn FnMut(Vec<u8>) -> io::Result<()> + Send),
-        should_stop: impl Fn() -> bool,
     ) -> io::Result<()> {
         let mut yielder = Yielder::new();
         loop {
@@ -397,9 +381,6 @@ impl Snapshot {
                 self.node.keyspace.walk_snapshot(self.id, cursor, entries)
             };
             self.node.persistence.pressure.record_progress();
-            if should_stop() {
-                return Ok(());
-            }
             // The newest comes first, since a writer may be waiting for it.
             while let Some((entry, _pending)) = self.sink.next_large() {
                 // The writer cannot report that a module has failed to save a value.

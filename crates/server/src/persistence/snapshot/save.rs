@@ -9,7 +9,7 @@ use tokio::sync::oneshot;
 
 use super::{PreparedSnapshot, Progress, Snapshot};
 use crate::node::Node;
-use crate::platform::threads::{Yielder, at_low_priority, pin_to_cpus};
+use crate::platform::threads::{Yielder, allow_preemption, pin_to_cpus};
 
 /// Chunks queued for the disk before the snapshot thread blocks.
 const QUEUED_CHUNKS_MAX: usize = 8;
@@ -91,9 +91,13 @@ pub(crate) async fn begin_save_slots<T>(
     if target.is_aof_base {
         prepared.set_aof_base();
     }
+    let mut waiting = Some((prepared, at_start));
     let (snapshot, at_start) = node
         .barrier
-        .run(|| {
+        .run_when(|| {
+            // An empty snapshot would replace the only copy of the old data.
+            let (prepared, at_start) =
+                waiting.take_if(|_| !node.persistence.loading.is_data_dropped())?;
             // A position lets the node that loads the file resume the stream from there, so only a
             // file with the whole data set may have one. An AOF base is followed by incremental
             // files, not by the stream.
@@ -102,7 +106,7 @@ pub(crate) async fn begin_save_slots<T>(
             } else {
                 node.replication.stream_point()
             };
-            (prepared.begin(point), at_start())
+            Some((prepared.begin(point), at_start()))
         })
         .await;
     let temp_name = temporary_name(node.live.load().settings.port);
@@ -152,10 +156,9 @@ pub(crate) fn remove_temp_files(disk: &dyn Disk, port: u16) -> io::Result<()> {
 fn write(snapshot: Snapshot, target: &SaveTarget, temp_name: &str) -> io::Result<u64> {
     let file = Replacement::begin(target.disk.clone(), temp_name)?;
     let (chunks, receiver) = mpsc::sync_channel(QUEUED_CHUNKS_MAX);
-    let progress = target.progress.clone();
     let writer = std::thread::Builder::new()
         .name("snapshot-disk".into())
-        .spawn(move || write_chunks(file, receiver, &progress))?;
+        .spawn(move || write_chunks(file, receiver))?;
     let encode_result = snapshot.encode(|chunk| {
         chunks.send(chunk).map_err(|_| io::Error::other("the file can no longer be written"))
     });
@@ -170,34 +173,20 @@ fn write(snapshot: Snapshot, target: &SaveTarget, temp_name: &str) -> io::Result
     Ok(bytes)
 }
 
-fn write_chunks(
-    mut file: Replacement,
-    chunks: mpsc::Receiver<Vec<u8>>,
-    progress: &Progress,
-) -> io::Result<Replacement> {
-    let mut chunks = chunks.into_iter();
+fn write_chunks(mut file: Replacement, chunks: mpsc::Receiver<Vec<u8>>) -> io::Result<Replacement> {
+    allow_preemption();
     let mut unsynced_bytes = 0;
     let mut yielder = Yielder::new();
-    let mut write = |is_low_priority: bool| -> io::Result<()> {
-        for chunk in &mut chunks {
-            for piece in chunk.chunks(WRITE_BYTES) {
-                file.write_all(piece)?;
-                if is_low_priority {
-                    yielder.maybe_yield();
-                }
-            }
-            unsynced_bytes += chunk.len();
-            if unsynced_bytes >= SYNC_BYTES {
-                file.sync()?;
-                unsynced_bytes = 0;
-            }
-            if is_low_priority && progress.needs_priority() {
-                break;
-            }
+    for chunk in chunks {
+        for piece in chunk.chunks(WRITE_BYTES) {
+            file.write_all(piece)?;
+            yielder.maybe_yield();
         }
-        Ok(())
-    };
-    at_low_priority(|| write(true))??;
-    write(false)?;
+        unsynced_bytes += chunk.len();
+        if unsynced_bytes >= SYNC_BYTES {
+            file.sync()?;
+            unsynced_bytes = 0;
+        }
+    }
     Ok(file)
 }

@@ -1,0 +1,211 @@
+//! Undoes a script or transaction that the node has interrupted.
+//!
+//! Before each write, the log keeps a copy of the key. Copying must stay cheap, so a change to a
+//! large value, or by a command that reaches beyond its keys, makes the log incomplete. Such a script
+//! is never interrupted: it runs to its end, or until the process exits.
+//!
+//! **Invariant:** while an undo log is open, the slots of its keys stay locked, and none of their
+//! changes is in the replication log.
+
+use hashbrown::HashTable;
+use slotward_allocator::thread_allocated_bytes;
+use slotward_commands::{CommandId, Flags, KeyShape};
+use slotward_keyspace::{Db, DbIndex, ExpiryPolicy, Locked, SavedKey};
+use slotward_resp::{Args, ErrorCode};
+use smallvec::SmallVec;
+
+use crate::execution::call::{CommandInfo, Exec};
+use crate::execution::execute::ExecutionContext;
+
+/// Copying a larger value would cost more than most commands that change it.
+const VALUE_BYTES_MAX: usize = 4 << 10;
+/// A log may use this fraction of the memory that a script may allocate, within these bounds.
+const LOG_BYTES_DIVISOR: usize = 4;
+const LOG_BYTES_MIN: usize = 32 << 20;
+const LOG_BYTES_MAX: usize = 256 << 20;
+/// A log with room for more keys is freed instead of being reused.
+const REUSED_KEYS_MAX: usize = 64;
+
+/// The earlier state of the keys that a script or transaction has changed.
+#[derive(Default)]
+pub(crate) struct UndoLog {
+    keys: HashTable<SavedCopy>,
+    /// The memory that may still be used for copies.
+    bytes_left: i64,
+    /// The connection's database and the length of its replies at the start.
+    db: DbIndex,
+    reply_start: usize,
+    /// Whether restoring the keys would revert everything.
+    is_complete: bool,
+    has_writes: bool,
+    /// The error with which the node has cut the work short.
+    failure: Option<String>,
+}
+
+struct SavedCopy {
+    hash: u64,
+    db: DbIndex,
+    name: SmallVec<[u8; 40]>,
+    state: SavedKey,
+}
+
+/// Which keys of a command need a copy.
+#[derive(Clone, Copy)]
+struct CopyRule {
+    /// A read changes only keys with expired data.
+    is_write: bool,
+    /// Whether a value may be read from the tier for its copy.
+    reads_tier: bool,
+}
+
+impl UndoLog {
+    /// The number of keys that have a copy.
+    pub(super) fn key_count(&self) -> usize {
+        self.keys.len()
+    }
+
+    /// Copies a key before a command that may change it. Returns `false` if that costs too much.
+    fn save(&mut self, db: &Db<'_>, name: &[u8], rule: CopyRule) -> bool {
+        let key = db.key(name);
+        let is_same = |copy: &SavedCopy| copy.db == db.index() && *copy.name == *name;
+        if (!rule.is_write && !db.has_expired_data(&key))
+            || self.keys.find(key.hash, is_same).is_some()
+        {
+            return true;
+        }
+        if self.bytes_left <= 0 || (!rule.reads_tier && db.offloaded_at(&key).is_some()) {
+            return false;
+        }
+        let allocated = thread_allocated_bytes();
+        let Some(state) = db.save(&key, VALUE_BYTES_MAX) else { return false };
+        let copy =
+            SavedCopy { hash: key.hash, db: db.index(), name: SmallVec::from_slice(name), state };
+        self.keys.insert_unique(key.hash, copy, |copy| copy.hash);
+        self.bytes_left -= thread_allocated_bytes() - allocated;
+        true
+    }
+}
+
+impl ExecutionContext<'_> {
+    /// Starts recording how to undo the following commands.
+    pub(super) fn begin_undo(&mut self) {
+        let limit = self.admission.live.atomic_memory_limit.bytes;
+        let mut log = self.worker.spare_undo_log.take().unwrap_or_default();
+        log.bytes_left = (limit / LOG_BYTES_DIVISOR).clamp(LOG_BYTES_MIN, LOG_BYTES_MAX) as i64;
+        log.db = self.conn.db;
+        log.reply_start = self.reply.len();
+        log.is_complete = true;
+        log.has_writes = false;
+        log.failure = None;
+        self.conn.undo = Some(log);
+    }
+
+    /// Makes the commands so far final.
+    #[inline]
+    pub(super) fn end_undo(&mut self) {
+        let Some(mut log) = self.conn.undo.take() else { return };
+        if log.keys.capacity() <= REUSED_KEYS_MAX {
+            log.keys.clear();
+            self.worker.spare_undo_log.set(Some(log));
+        }
+    }
+
+    /// Prepares to undo a command, whose keys' slots are locked. Returns whether it can be undone.
+    pub(super) fn prepare_undo(
+        &mut self,
+        (id, info): (CommandId, &CommandInfo),
+        argv: Args<'_>,
+        locked: &mut Locked<'static>,
+    ) -> bool {
+        let Some(log) = self.conn.undo.as_deref_mut().filter(|log| log.is_complete) else {
+            return false;
+        };
+        if matches!(info.exec, Exec::Node(_)) && !info.flags.accesses_data() {
+            return true;
+        }
+        let admission = self.admission;
+        // `PFCOUNT` is a read that updates its key.
+        let is_write =
+            info.flags.contains(Flags::WRITE) || info.flags.contains(Flags::MAY_REPLICATE);
+        log.has_writes |= is_write;
+        // The metadata of an active region cannot be rolled back.
+        if !info.is_self_contained
+            || info.flags.contains(Flags::FOLLOWS_COMPACTION_RULES)
+            || (is_write && admission.records_changes)
+        {
+            log.is_complete = false;
+            return false;
+        }
+
+        // Running in parallel is worth a read from the disk, but a possible interruption is not.
+        let reads_tier = self.node.tier().is_none() || self.conn.speculation.is_some();
+        let rule = CopyRule { is_write, reads_tier };
+        let policy = ExpiryPolicy::Ignore;
+        let limits = &admission.live.data.limits;
+        let db = Db::new(self.node.keyspace, locked, self.conn.db, admission.now, policy, limits);
+        log.is_complete = if let KeyShape::One(index) = info.shape {
+            argv.get(index.into()).is_none_or(|name| log.save(&db, name, rule))
+        } else {
+            let mut indexes = Vec::new();
+            self.node.commands.registry().key_indexes(id, argv, &mut indexes).is_ok()
+                && indexes.iter().all(|index| log.save(&db, &argv[*index], rule))
+        };
+        log.is_complete
+    }
+
+    /// Whether everything that the running script or transaction has done can be undone.
+    #[inline]
+    pub(super) fn can_undo(&self) -> bool {
+        self.conn.undo.as_ref().is_some_and(|log| log.is_complete)
+    }
+
+    /// Records that the node has ended a script or a command that would otherwise have gone on.
+    pub(super) fn note_failure(&mut self, text: &str) {
+        if let Some(log) = &mut self.conn.undo {
+            log.failure.get_or_insert_with(|| text.to_owned());
+        }
+    }
+
+    /// Like [`ExecutionContext::note_failure`], and a transaction ends even if it has not written yet.
+    pub(super) fn note_interruption(&mut self, text: &str) {
+        self.note_failure(text);
+        if let Some(log) = &mut self.conn.undo {
+            log.has_writes = true;
+        }
+    }
+
+    /// The recorded failure, if it has left some writes done that can be undone.
+    #[inline]
+    pub(super) fn failure_to_undo(&self) -> Option<&str> {
+        let log = self.conn.undo.as_deref()?;
+        log.failure.as_deref().filter(|_| log.is_complete && log.has_writes)
+    }
+
+    /// Restores the keys, and discards the effects and replies since [`ExecutionContext::begin_undo`].
+    #[cold]
+    pub(super) fn undo(&mut self, locked: &mut Locked<'static>) {
+        let log = self.conn.undo.take().expect("an undo log is open");
+        let node = self.node;
+        let policy = ExpiryPolicy::Ignore;
+        let limits = &self.admission.live.data.limits;
+        let mut db = Db::new(node.keyspace, locked, log.db, self.admission.now, policy, limits);
+        db.set_actor(self.conn.client.id);
+        for copy in log.keys {
+            db.select(copy.db);
+            db.restore(&node.keyspace.key(&copy.name), copy.state);
+        }
+        drop(db);
+        node.tracking.flush();
+        self.conn.speculation = None;
+        self.conn.pending_effects = None;
+        self.conn.db = log.db;
+        self.reply.truncate(log.reply_start);
+    }
+}
+
+/// The text of a reply that is an `OOM` error.
+#[inline]
+pub(super) fn out_of_memory_error(reply: &[u8]) -> Option<&str> {
+    let text = std::str::from_utf8(reply.strip_prefix(b"-")?).ok()?;
+    (ErrorCode::of(text) == ErrorCode::Oom).then(|| text.trim_end())
+}

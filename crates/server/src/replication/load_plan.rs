@@ -1,0 +1,71 @@
+//! Chooses how a replica loads a full sync, so that two data sets never exceed its memory.
+
+use slotward_keyspace::DbIndex;
+
+use crate::node::Node;
+use crate::persistence::load::swap_ceiling;
+
+/// `TMPFS_MAGIC` in `linux/magic.h`.
+const TMPFS: u64 = 0x0102_1994;
+
+/// What happens to the old data while the new data load.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum OldData {
+    /// They are served until the swap.
+    Keep,
+    /// They are dropped once memory use is above this many bytes.
+    DropAbove(u64),
+}
+
+/// How to load one full sync.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct LoadPlan {
+    /// Whether all of the snapshot is received into a file, and checked, before it is loaded.
+    pub(super) uses_file: bool,
+    pub(super) old_data: OldData,
+}
+
+impl LoadPlan {
+    const SWAP: LoadPlan = LoadPlan { uses_file: false, old_data: OldData::Keep };
+
+    /// Applies `repl-diskless-load`. The disk is skipped if it has just failed to take a snapshot.
+    pub(super) async fn choose(node: &Node, has_spool_failed: bool) -> LoadPlan {
+        let live = node.live.load_full();
+        let old_bytes = node.keyspace.memory_used();
+        let ceiling = swap_ceiling(&live);
+        // The size of the new data is known only at the end.
+        let expected_bytes = if live.maxmemory > 0 { live.maxmemory } else { 2 * old_bytes };
+        let may_swap = match live.settings.repl_diskless_load {
+            "flushdb" | "flush-before-load" => {
+                return LoadPlan { uses_file: false, old_data: OldData::DropAbove(0) };
+            }
+            "swapdb" => true,
+            "disabled" => false,
+            "on-empty-db" => {
+                (0..node.keyspace.databases()).all(|db| node.keyspace.dbsize(DbIndex(db)) == 0)
+            }
+            // A tier makes room by moving values to its disk.
+            _ => node.tier().is_some() || old_bytes + expected_bytes <= ceiling,
+        };
+        if may_swap {
+            return LoadPlan::SWAP;
+        }
+        LoadPlan {
+            uses_file: !has_spool_failed && has_disk_for(node, old_bytes).await,
+            old_data: OldData::DropAbove(ceiling),
+        }
+    }
+}
+
+/// Whether the data directory is likely to have room for a snapshot of data of this size.
+async fn has_disk_for(node: &Node, data_bytes: u64) -> bool {
+    let live = node.live.load_full();
+    let dir = live.settings.dir.clone();
+    let stat = slotward_tasks::spawn_blocking(move || rustix::fs::statfs(dir)).await;
+    let Ok(Ok(disk)) = stat else { return false };
+    // A container pays for the files on a tmpfs with its memory.
+    let is_memory = disk.f_type as u64 == TMPFS && live.machine.container_memory.is_some();
+    // Some file systems report no size at all. A snapshot is usually smaller than its data.
+    let has_room = disk.f_blocks == 0 || disk.f_bavail * disk.f_bsize as u64 >= data_bytes / 2;
+    has_room && !is_memory
+}

@@ -1,0 +1,190 @@
+//! The steps between a request to shut down and the stop of the workers.
+//!
+//! A running script delays the handover and the final snapshot, which both need the barrier. It gets
+//! time to finish, and is then [undone](crate::execution::undo). If that is impossible, the node
+//! exits around it: its effects are in no log, and its locks keep everything else from seeing them.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use slotward_config::Settings;
+use tokio::signal::unix::{Signal, SignalKind, signal};
+
+use crate::cluster::control;
+use crate::node::Node;
+use crate::node::shutdown::ShutdownOptions;
+use crate::persistence::aof::{self, Phase};
+use crate::persistence::saves;
+use crate::replication;
+
+/// The polling interval while `DEBUG PAUSE-CRON` is active.
+const PAUSE_POLL_INTERVAL: Duration = Duration::from_millis(10);
+const SCRIPT_POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Scripts get half of `shutdown-timeout` to finish, and at least this long.
+const SCRIPT_WAIT_MIN: Duration = Duration::from_secs(5);
+/// Shorter scripts are never interrupted, because clients go on calling them during a handover.
+const INTERRUPTED_RUN_TIME_MIN: Duration = Duration::from_secs(1);
+/// A script that is still running this long after it was asked to stop cannot be undone.
+const UNDO_TIME_MAX: Duration = Duration::from_secs(1);
+
+/// How a shutdown has ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Exit {
+    /// Everything that should be on disk is there, or will be once the AOF is closed.
+    Complete,
+    /// A script has prevented the final snapshot, and there is no AOF.
+    Unsaved,
+}
+
+/// Waits for a signal or `SHUTDOWN`, then leaves the shard gracefully and saves the data.
+pub(crate) async fn wait_for_shutdown(node: &Arc<Node>, signals: &mut Signals) -> Exit {
+    let shutdown = &node.process.shutdown;
+    loop {
+        let is_signal = tokio::select! {
+            name = signals.next() => {
+                tracing::warn!("Received {name} scheduling shutdown...");
+                shutdown.request(shutdown_options(&node.live.load().settings, name));
+                true
+            }
+            () = shutdown.requested() => false,
+        };
+        let exit = tokio::select! {
+            may_exit = prepare_exit(node, signals) => may_exit.then_some(Exit::Complete),
+            () = interrupt_scripts(node) => exit_around_script(node, is_signal).await,
+        };
+        if let Some(exit) = exit {
+            return exit;
+        }
+        replication::cancel_drain(node);
+        control::cancel_stop(node);
+    }
+}
+
+/// Leaves the shard and saves the data. Returns `false` if the shutdown was aborted or has failed. A
+/// second request, or SIGINT after a signal, skips the wait for leaving the shard.
+async fn prepare_exit(node: &Arc<Node>, signals: &mut Signals) -> bool {
+    let shutdown = &node.process.shutdown;
+    let drain = async {
+        while node.process.timers_paused.load(Ordering::Relaxed) {
+            tokio::time::sleep(PAUSE_POLL_INTERVAL).await;
+        }
+        replication::drain_for_shutdown(node, control::stop(node)).await;
+        if node.scripts.longest_running().is_some() {
+            node.barrier.run(|| ()).await;
+        }
+    };
+    tokio::select! {
+        () = drain => {}
+        () = shutdown.immediate_requested() => {}
+        name = signals.next_interrupt() => {
+            tracing::warn!("Received {name} while shutting down: no longer waiting for replicas");
+        }
+        () = shutdown.cancelled() => {
+            tracing::warn!("Shutdown manually aborted.");
+            return false;
+        }
+    }
+    replication::report_lag(node);
+    let may_exit = aof::may_shut_down(node, shutdown.options())
+        && saves::save_on_shutdown(node, shutdown.options()).await;
+    if !may_exit {
+        fail(node);
+    }
+    may_exit
+}
+
+fn fail(node: &Node) {
+    tracing::warn!("Errors trying to shut down the server. Check the logs for more information.");
+    node.process.shutdown.fail();
+}
+
+/// Ends the scripts that delay the shutdown for too long. Returns only if one cannot be ended.
+async fn interrupt_scripts(node: &Node) {
+    let requested_at = Instant::now();
+    let timeout = Duration::from_secs(node.live.load().settings.shutdown_timeout);
+    let wait_max = SCRIPT_WAIT_MIN.max(timeout / 2);
+    loop {
+        tokio::time::sleep(SCRIPT_POLL_INTERVAL).await;
+        // The `BUSY` error advises `SHUTDOWN NOSAVE` to end a script.
+        let is_urgent = node.process.shutdown.options().save == Some(false);
+        if (is_urgent || requested_at.elapsed() >= wait_max)
+            && node.scripts.ask_to_stop(INTERRUPTED_RUN_TIME_MIN) >= UNDO_TIME_MAX
+        {
+            return;
+        }
+    }
+}
+
+/// Prepares to exit while a script holds some of its writes in memory, so that no snapshot can be
+/// taken. Returns `None` if the shutdown is refused.
+async fn exit_around_script(node: &Node, is_signal: bool) -> Option<Exit> {
+    let options = node.process.shutdown.options();
+    let needs_snapshot = match node.persistence.aof.phase() {
+        Phase::On => options.save == Some(true),
+        Phase::Starting | Phase::Off => saves::saves_on_shutdown(node, options),
+    };
+    // A supervisor would kill the process next, but a client can choose.
+    if needs_snapshot && !is_signal && !options.force {
+        tracing::warn!(
+            "A script has written and does not end, so no snapshot can be saved, can't exit. \
+             SHUTDOWN NOSAVE discards the script, and without an AOF all unsaved writes."
+        );
+        fail(node);
+        return None;
+    }
+    tracing::warn!(
+        "A script has written and does not end. Exiting without its writes, a handover or a snapshot."
+    );
+    node.persistence.saves.stop();
+    replication::drain_around_script(node).await;
+    replication::report_lag(node);
+    Some(if needs_snapshot { Exit::Unsaved } else { Exit::Complete })
+}
+
+/// The shutdown options configured for this signal.
+fn shutdown_options(settings: &Settings, signal: &str) -> ShutdownOptions {
+    let configured = match signal {
+        "SIGINT" => settings.shutdown_on_sigint,
+        _ => settings.shutdown_on_sigterm,
+    };
+    ShutdownOptions { now: configured.now, save: configured.save, force: configured.force }
+}
+
+/// The termination signals.
+pub(crate) struct Signals {
+    terminate: Signal,
+    interrupt: Signal,
+    /// Catches SIGXFSZ, so that exceeding the file size limit fails the write instead of killing
+    /// the process.
+    _file_size: Signal,
+}
+
+impl Signals {
+    pub(crate) fn new() -> std::io::Result<Signals> {
+        Ok(Signals {
+            terminate: signal(SignalKind::terminate())?,
+            interrupt: signal(SignalKind::interrupt())?,
+            _file_size: signal(SignalKind::from_raw(libc::SIGXFSZ))?,
+        })
+    }
+
+    /// Waits for SIGINT, which forces an immediate shutdown. Repeated SIGTERMs are ignored, since
+    /// supervisors send them automatically.
+    async fn next_interrupt(&mut self) -> &'static str {
+        loop {
+            match self.next().await {
+                "SIGTERM" => tracing::warn!("Received SIGTERM again: shutdown already in progress"),
+                name => return name,
+            }
+        }
+    }
+
+    /// Waits for the next signal and returns its name.
+    pub(crate) async fn next(&mut self) -> &'static str {
+        tokio::select! {
+            _ = self.terminate.recv() => "SIGTERM",
+            _ = self.interrupt.recv() => "SIGINT",
+        }
+    }
+}
