@@ -249,7 +249,7 @@ def test_a_torn_end_is_cut_and_damage_stops_the_start(tmp_path):
     assert status == 1 and "damaged at offset" in output, output
     status, output, _ = run_binary("check", "aof", folder_of(server), "--fix")
     assert status == 0 and "The AOF is intact." in output, output
-    assert len(list(folder_of(server).glob("*.from-*"))) == 1, "what was cut off is kept"
+    assert len(list(folder_of(server).glob("*.from-*"))) == 4, "what was cut off is kept, each time"
     server.start()
     assert 0 < server.call("DBSIZE") < 10
 

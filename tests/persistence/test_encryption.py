@@ -135,7 +135,7 @@ def test_a_power_cut_during_a_rotation_loses_nothing(folder, keys):
     node.kill()
     assert node.start().call("STRLEN", "large") == 3 << 20
     node.kill()
-    assert len(assert_encrypted([node])) == 3
+    assert len([path for path in assert_encrypted([node]) if ".from-" not in path.name]) == 3
 
 
 def test_each_file_with_a_missing_key_stops_the_start(folder, keys, tmp_path):

@@ -229,6 +229,12 @@ impl FileSource for Reader {
     fn torn_at(&self) -> Option<u64> {
         self.is_torn.then_some(self.valid_end.offset)
     }
+
+    fn stored_from(&mut self, offset: u64) -> io::Result<Option<(u64, &mut dyn Read)>> {
+        let (boundary, _) = self.split_at(offset)?;
+        self.inner.seek(SeekFrom::Start(boundary.position))?;
+        Ok(Some((boundary.position, &mut self.inner)))
+    }
 }
 
 pub(crate) fn seek_target(to: SeekFrom, current: u64, len: u64) -> io::Result<u64> {

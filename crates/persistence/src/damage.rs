@@ -28,15 +28,17 @@ impl From<DamagedRange> for io::Error {
 }
 
 /// Copies the rest of a file, with zeros in place of damaged ranges. Only for data with checksums
-/// of its own, or that is not loaded again.
+/// of its own, or that is not loaded again. Returns whether there were any.
 ///
 /// # Errors
 /// Any other I/O error.
-pub fn copy_with_holes(source: &mut dyn FileSource, out: &mut dyn Write) -> io::Result<()> {
+pub fn copy_with_holes(source: &mut dyn FileSource, out: &mut dyn Write) -> io::Result<bool> {
+    let mut has_holes = false;
     while let Err(error) = io::copy(source, out) {
         let range = DamagedRange::of(&error).ok_or(error)?;
         io::copy(&mut io::repeat(0).take(range.end - range.start), out)?;
         source.seek(SeekFrom::Start(range.end))?;
+        has_holes = true;
     }
-    Ok(())
+    Ok(has_holes)
 }

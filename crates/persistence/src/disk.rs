@@ -77,6 +77,15 @@ pub trait FileSource: Read + Seek + Send {
         None
     }
 
+    /// For a file that is not stored as it is read: the stored bytes that hold everything from
+    /// `offset` on, and their position.
+    ///
+    /// # Errors
+    /// Any I/O error.
+    fn stored_from(&mut self, _offset: u64) -> io::Result<Option<(u64, &mut dyn Read)>> {
+        Ok(None)
+    }
+
     /// Whether the file is empty.
     ///
     /// # Errors

@@ -8,11 +8,13 @@
 //! failed `fsync` is never considered durable.
 
 pub mod aof;
+mod cut;
 mod damage;
 mod disk;
 mod memory;
 mod replace;
 
+pub use cut::truncate_with_backup;
 pub use damage::{DamagedRange, copy_with_holes};
 pub use disk::{Disk, FileSink, FileSource};
 pub use memory::{Fault, MemoryDisk};

@@ -9,8 +9,8 @@ use anyhow::{Context, bail};
 use clap::Args;
 use slotward_config::{Config, Sources};
 use slotward_encryption::{EncryptedDisk, key_store};
-use slotward_persistence::Disk;
-use slotward_persistence::aof::{AofCheckReport, Manifest, Verdict, check, truncate_with_backup};
+use slotward_persistence::aof::{AofCheckReport, Manifest, Verdict, check};
+use slotward_persistence::{Disk, truncate_with_backup};
 use slotward_system::Folder;
 
 /// The default AOF directory.
@@ -33,6 +33,9 @@ pub(crate) struct Options {
     /// Truncate everything after this Unix time (with `aof-timestamp-enabled`); needs --fix
     #[arg(long, value_name = "SECONDS", requires = "fix")]
     until: Option<i64>,
+    /// Print the AOF as plain commands, for `redis-cli --pipe`, instead of a report
+    #[arg(long, conflicts_with = "fix")]
+    commands: bool,
     /// Only parse the commands; a full replay needs as much memory as the data set
     #[arg(long)]
     syntax_only: bool,
@@ -44,17 +47,27 @@ pub(crate) struct Options {
 }
 
 /// The files of an AOF, in order.
-struct AofFiles {
-    disk: EncryptedDisk,
+pub(super) struct AofFiles {
+    pub(super) disk: EncryptedDisk,
     folder: PathBuf,
-    names: Vec<String>,
+    pub(super) names: Vec<String>,
     /// False for a lone incremental file, whose commands depend on the preceding files.
     is_complete: bool,
+}
+
+impl AofFiles {
+    /// Whether no data follows the file at this index.
+    pub(super) fn is_last(&self, index: usize) -> bool {
+        self.names[index + 1..].iter().all(|name| is_empty(&self.disk, name))
+    }
 }
 
 /// Returns whether the AOF is intact, after any fix.
 pub(super) fn run(options: &Options, replay_aof: ReplayAof) -> anyhow::Result<bool> {
     let log = find_files(&options.path)?;
+    if options.commands {
+        return super::aof_commands::print(&log).map(|()| true);
+    }
     let mut out = io::stdout().lock();
     let mut is_intact = true;
     let mut databases = DEFAULT_DATABASES;
@@ -67,8 +80,7 @@ pub(super) fn run(options: &Options, replay_aof: ReplayAof) -> anyhow::Result<bo
             is_intact &= report.verdict == Verdict::Intact;
             continue;
         };
-        let is_last = log.names[index + 1..].iter().all(|name| is_empty(&log.disk, name));
-        if !is_last {
+        if !log.is_last(index) {
             writeln!(
                 out,
                 "  It is not the last file: the later files are unusable without the missing commands."
@@ -130,7 +142,7 @@ fn is_empty(disk: &EncryptedDisk, name: &str) -> bool {
     disk.open(name).and_then(|file| file.is_empty()).unwrap_or(false)
 }
 
-fn describe(report: &AofCheckReport) -> String {
+pub(super) fn describe(report: &AofCheckReport) -> String {
     let AofCheckReport { bytes, keys, commands, verdict, .. } = report;
     let content = match (keys, commands) {
         (0, commands) => format!("{bytes} bytes, {commands} commands"),

@@ -1,6 +1,7 @@
 //! `slotward check`: inspects and verifies snapshots, AOFs and backups.
 
 mod aof;
+mod aof_commands;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;

@@ -1,6 +1,6 @@
-//! Validates AOF files without loading them, and truncates invalid tails.
+//! Validates AOF files without loading them.
 
-use std::io::{self, Seek, SeekFrom};
+use std::io::{self, Seek};
 
 use slotward_keyspace::EncodingLimits;
 use slotward_rdb::{Event, ReadLimits, Reader};
@@ -8,14 +8,10 @@ use slotward_rdb::{Event, ReadLimits, Reader};
 use crate::aof::annotation::TIMESTAMP_PREFIX;
 use crate::aof::checksum::Verifier;
 use crate::aof::content::{CommandFile, has_rdb_magic, is_emptied_base};
-use crate::damage::copy_with_holes;
 use crate::disk::{Disk, FileSource};
 
 /// Accept any database index.
 const DATABASES: u16 = u16::MAX;
-
-/// The cause of the damage that [`CommandFile::has_overlong_command`] finds.
-pub const OVERLONG_COMMAND: &str = "a length there reaches beyond the end of the file";
 
 /// The result of checking one file.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -137,7 +133,7 @@ pub fn check(disk: &dyn Disk, name: &str, until: Option<i64>) -> io::Result<AofC
                     report.databases = report.databases.max(u64::from(highest) + 1);
                 }
                 Err(error) => {
-                    report.verdict = Verdict::Damaged { at, why: error.to_string() };
+                    report.verdict = Verdict::Damaged { at, why: file.explain(&error) };
                     return Ok(report);
                 }
             }
@@ -148,12 +144,12 @@ pub fn check(disk: &dyn Disk, name: &str, until: Option<i64>) -> io::Result<AofC
         report.verdict = Verdict::Damaged { at, why: range.to_string() };
         return Ok(report);
     }
-    match file.torn_at() {
-        Some(at) if file.has_overlong_command()? => {
-            report.verdict = Verdict::Damaged { at, why: OVERLONG_COMMAND.to_owned() };
+    match (file.torn_at(), file.tail_damage()?) {
+        (Some(at), Some(damage)) => {
+            report.verdict = Verdict::Damaged { at, why: damage.to_string() };
         }
-        Some(at) => report.verdict = Verdict::Torn { at },
-        None => report.is_verified = verifier.is_verified(),
+        (Some(at), None) => report.verdict = Verdict::Torn { at },
+        (None, _) => report.is_verified = verifier.is_verified(),
     }
     Ok(report)
 }
@@ -186,30 +182,11 @@ fn count_keys(
     Ok((source, at - rest.len() as u64))
 }
 
-/// Truncates a file and saves the removed tail in another file, whose name is returned.
-///
-/// # Errors
-/// On an I/O error. The file is truncated only after the tail has been saved.
-pub fn truncate_with_backup(disk: &dyn Disk, name: &str, at: u64) -> io::Result<String> {
-    let backup_name = format!("{name}.from-{at}");
-    let mut source = disk.open(name)?;
-    source.seek(SeekFrom::Start(at))?;
-    let mut backup = disk.create(&backup_name)?;
-    copy_with_holes(&mut *source, &mut *backup)?;
-    // Both the backup's contents and its name must be durable before the truncation is, or a crash
-    // could leave the tail in neither file.
-    backup.sync()?;
-    disk.sync_dir()?;
-    let mut file = disk.append(name)?;
-    file.truncate(at)?;
-    file.sync()?;
-    Ok(backup_name)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::memory::MemoryDisk;
+    use crate::truncate_with_backup;
 
     const SET: &[u8] = b"*3\r\n$3\r\nSET\r\n$1\r\na\r\n$1\r\n1\r\n";
 

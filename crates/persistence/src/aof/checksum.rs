@@ -15,7 +15,7 @@ use crate::aof::annotation::AT_PREFIX;
 
 const PREFIX: &str = "#CRC:";
 /// The length of the longest line.
-pub(super) const LINE_BYTES_MAX: usize = PREFIX.len() + 20 + 1 + 20 + 1 + 16 + 2;
+const LINE_BYTES_MAX: usize = PREFIX.len() + 20 + 1 + 20 + 1 + 16 + 2;
 /// Small units are gathered up to this size, because each call of the CRC has a fixed cost.
 const GATHER_BYTES: usize = 64 << 10;
 
@@ -225,7 +225,7 @@ mod tests {
         let long = b"*3\r\n$3\r\nSET\r\n$1\r\na\r\n$9000\r\n";
         let damaged = [&sealed(&[SET, long]), SET].concat();
         assert!(matches!(judge(&damaged).0, Verdict::Damaged { .. }));
-        let value_with_seals = [&sealed(&[SET]), &long[..], &sealed(&[SET, SET])].concat();
+        let value_with_seals = [&sealed(&[SET]), &long[..], &sealed(&[SET, SET]), b"*3"].concat();
         assert!(matches!(judge(&value_with_seals).0, Verdict::Torn { .. }));
     }
 }

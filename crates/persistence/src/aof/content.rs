@@ -2,10 +2,10 @@
 
 use std::io::{self, Read, Seek, SeekFrom};
 
-use slotward_replication::{StreamLimits, StreamParser};
+use slotward_replication::{StreamError, StreamLimits, StreamParser};
 use slotward_types::ReplOffset;
 
-use crate::aof::checksum::{LINE_BYTES_MAX, contains_seal};
+use crate::aof::tail::{TailDamage, find_conversion, find_damage};
 use crate::damage::DamagedRange;
 use crate::disk::FileSource;
 
@@ -106,23 +106,27 @@ impl CommandFile {
         (valid_len < self.len).then_some(valid_len)
     }
 
-    /// Whether the tail only looks torn: it contains a checksum line, so a damaged length has
-    /// made one command swallow the rest. Valid only after EOF.
+    /// Why an incomplete tail is more than one torn write, if it is. Valid only after EOF.
     ///
     /// # Errors
     /// When the file cannot be read.
-    pub fn has_overlong_command(&mut self) -> io::Result<bool> {
-        // The chunks overlap, so that each line is whole in one of them.
-        let step = CHUNK_BYTES - LINE_BYTES_MAX;
-        for start in (self.parser.offset().0..self.data_end).step_by(step) {
-            let chunk = &mut self.chunk[..(self.data_end - start).min(CHUNK_BYTES as u64) as usize];
-            self.source.seek(SeekFrom::Start(start))?;
-            self.source.read_exact(chunk)?;
-            if contains_seal(chunk, start - self.from) {
-                return Ok(true);
-            }
-        }
-        Ok(false)
+    pub fn tail_damage(self) -> io::Result<Option<TailDamage>> {
+        let CommandFile { mut source, parser, from, data_end, .. } = self;
+        let start = parser.offset().0;
+        // It holds a copy of the tail, which may be large.
+        drop(parser);
+        let mut tail = vec![0; (data_end - start) as usize];
+        source.seek(SeekFrom::Start(start))?;
+        source.read_exact(&mut tail)?;
+        Ok(find_damage(&tail, start - from))
+    }
+
+    /// Describes an error of the parser, by its cause if that is known. Reading cannot continue.
+    pub fn explain(&mut self, error: &StreamError) -> String {
+        let start = SeekFrom::Start(self.parser.offset().0);
+        let read = self.source.seek(start).and_then(|_| self.source.read(&mut self.chunk));
+        let cause = read.ok().and_then(|read| find_conversion(&self.chunk[..read]));
+        cause.map_or_else(|| error.to_string(), |cause| cause.to_string())
     }
 }
 

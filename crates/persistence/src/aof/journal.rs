@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use crate::aof::checksum::Segment;
 use crate::aof::manifest::{AofPart, BaseFormat, FileNames, Manifest, ManifestError};
+use crate::cut::unused_name;
 use crate::disk::{Disk, FileSink};
 use crate::replace::{Replacement, remove_leftover};
 
@@ -126,6 +127,33 @@ impl Journal {
     /// The current manifest.
     pub fn manifest(&self) -> &Manifest {
         &self.manifest
+    }
+
+    /// Renames the files that the manifest should perhaps list, before new files take their names.
+    /// Returns the new names. Call this before anything is written.
+    ///
+    /// A crash can leave such files, but so does a manifest that is lost or has lost a line. An
+    /// unlisted base beside a listed one is that of an unfinished rewrite, and may be replaced.
+    ///
+    /// # Errors
+    /// When the disk fails.
+    pub fn keep_unlisted_files(&self) -> io::Result<Vec<String>> {
+        let mut kept = Vec::new();
+        for name in self.disk.names()? {
+            let may_be_needed = self.names.is_increment(&name)
+                || (self.names.is_base(&name) && self.manifest.base.is_none());
+            let mut listed = self.manifest.parts().chain(&self.manifest.history);
+            if may_be_needed
+                && !listed.any(|part| part.name == name)
+                && !self.disk.open(&name)?.is_empty()?
+            {
+                let new_name = unused_name(&*self.disk, &format!("{name}.unlisted"))?;
+                self.disk.rename(&name, &new_name)?;
+                self.disk.sync_dir()?;
+                kept.push(new_name);
+            }
+        }
+        Ok(kept)
     }
 
     /// Records a pre-7 Redis single-file AOF as the base. The caller then moves the file into the

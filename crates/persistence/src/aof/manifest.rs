@@ -61,6 +61,23 @@ impl FileNames {
             .is_some_and(|rest| rest.starts_with('.'))
     }
 
+    /// Whether this is the name of a base.
+    pub(super) fn is_base(&self, name: &str) -> bool {
+        matches!(self.suffix(name), Some("base.rdb" | "base.aof"))
+    }
+
+    /// Whether this is the name of an increment.
+    pub(super) fn is_increment(&self, name: &str) -> bool {
+        self.suffix(name) == Some("incr.aof")
+    }
+
+    /// What follows the sequence number.
+    fn suffix<'n>(&self, name: &'n str) -> Option<&'n str> {
+        let rest = name.strip_prefix(&self.stem)?.strip_prefix('.')?;
+        let (sequence, suffix) = rest.split_once('.')?;
+        sequence.parse::<u64>().is_ok().then_some(suffix)
+    }
+
     fn base(&self, sequence: u64, format: BaseFormat) -> String {
         let suffix = match format {
             BaseFormat::Rdb => "rdb",

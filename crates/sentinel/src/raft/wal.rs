@@ -23,7 +23,7 @@ use std::path::{Path, PathBuf};
 
 use crc::{CRC_32_ISCSI, Crc, Table};
 use slotward_encryption::{EncryptedDisk, key_store};
-use slotward_persistence::{Disk, FileSink, copy_with_holes};
+use slotward_persistence::{Disk, FileSink, copy_with_holes, truncate_with_backup};
 use slotward_system::Folder;
 
 const CRC32C: Crc<u32, Table<16>> = Crc::<u32, Table<16>>::new(&CRC_32_ISCSI);
@@ -105,6 +105,11 @@ pub enum WalError {
          Restore the file, or remove this sentinel's directory and let it rejoin its group"
     )]
     Damaged { path: PathBuf, offset: u64 },
+    #[error(
+        "{path}: the segment has lost its contents; this is not a torn tail. \
+         Restore the file, or remove this sentinel's directory and let it rejoin its group"
+    )]
+    Emptied { path: PathBuf },
     #[error("{path}: not a log segment of this version")]
     NotASegment { path: PathBuf },
     #[error(
@@ -140,22 +145,28 @@ struct Segment {
 
 impl Wal {
     /// Opens the log in the existing `dir` for appending, and returns its records in order.
-    /// Truncates a torn tail.
+    /// Truncates a torn tail, and keeps it in another file.
     pub(crate) fn open(dir: &Path) -> Result<(Wal, Vec<Record>), WalError> {
         let numbers = segment_numbers(dir)?;
         let mut records = Vec::new();
         let mut segments = VecDeque::new();
         let mut tail = Tail::Clean(0);
+        // A segment is durable before its predecessor is sealed or deleted.
+        let mut was_durable = numbers.first().is_some_and(|first| *first > 1);
         for (position, &number) in numbers.iter().enumerate() {
             let path = segment_path(dir, number);
             let bytes = read_file(&path).map_err(io_error(&path))?;
             let from = records.len();
             tail = read_segment(&path, number, &bytes, &mut records)?;
+            if was_durable && matches!(tail, Tail::PartialHeader(_)) {
+                return Err(WalError::Emptied { path });
+            }
             let torn = !matches!(tail, Tail::Clean(_)) && !is_torn_seal(&bytes, tail.offset());
             if torn && position + 1 < numbers.len() {
                 return Err(WalError::Damaged { path, offset: tail.offset() });
             }
             let sealed = records[from..].iter().position(|record| record.kind == Kind::Sealed);
+            was_durable = sealed.is_some();
             if let Some(sealed) = sealed {
                 if from + sealed + 1 < records.len() || !matches!(tail, Tail::Clean(_)) {
                     return Err(WalError::Damaged { path, offset: bytes.len() as u64 });
@@ -201,11 +212,13 @@ impl Wal {
             });
         };
         let path = segment_path(dir, last.number);
-        let mut file = disk(dir).append(&segment_name(last.number)).map_err(io_error(&path))?;
+        let name = segment_name(last.number);
         if let Tail::Torn(offset) | Tail::PartialHeader(offset) = tail {
-            tracing::warn!(file = %path.display(), offset, "truncated the torn tail of the log");
-            file.truncate(offset).and_then(|()| file.sync()).map_err(io_error(&path))?;
+            let kept_in =
+                truncate_with_backup(&disk(dir), &name, offset).map_err(io_error(&path))?;
+            tracing::warn!(file = %path.display(), offset, kept_in, "truncated the torn tail of the log");
         }
+        let file = disk(dir).append(&name).map_err(io_error(&path))?;
         let mut wal = Wal {
             dir: dir.to_owned(),
             file,
@@ -378,8 +391,10 @@ fn is_torn_seal(bytes: &[u8], offset: u64) -> bool {
 fn synced_later(bytes: &[u8], bad_offset: usize) -> bool {
     (bad_offset + 1..bytes.len().saturating_sub(RECORD_HEADER_BYTES - 1)).any(|at| {
         let durable = u64::from_le_bytes(bytes[at + 17..at + 25].try_into().expect("8 bytes"));
-        // A cheap filter before the checksum, which garbage rarely passes.
-        durable > bad_offset as u64 && durable <= at as u64 && decode(&bytes[at..]).is_some()
+        // A cheap filter before the checksum, which garbage rarely passes. The record's own offset is
+        // no bound, because the damage may have removed bytes.
+        let is_plausible = durable > bad_offset as u64 && durable <= u64::from(u32::MAX);
+        is_plausible && decode(&bytes[at..]).is_some()
     })
 }
 

@@ -43,6 +43,10 @@ fn a_torn_write_loses_only_unsynced_records() {
         let records = reopen(&torn).unwrap();
         assert_eq!(records[0], entry(1, b"kept"), "cut at {len}");
         assert_eq!(reopen(&torn).unwrap(), records, "cut once, clean from then on");
+        let valid: usize = records.iter().map(|it| RECORD_HEADER_BYTES + it.payload.len()).sum();
+        let at = SEGMENT_HEADER_BYTES + valid;
+        let kept = fs::read(torn.path().join(format!("{}.from-{at}", segment_name(1))));
+        assert_eq!(kept.unwrap_or_default(), whole[at..len], "cut at {len}");
     }
     // Within one unsynced batch a later sector may reach the disk and an earlier one not.
     let mut holed = whole.clone();
@@ -204,6 +208,27 @@ fn a_flipped_byte_truncates_the_tail_or_fails_startup() {
             "byte {byte}"
         );
     }
+}
+
+#[test]
+fn bytes_that_are_missing_from_synced_data_fail_startup() {
+    let dir = TempDir::new();
+    let (mut wal, _) = Wal::open(dir.path()).unwrap();
+    for index in 1..4 {
+        wal.append(&[entry(index, b"a\r\n")]).unwrap();
+        wal.sync().unwrap();
+    }
+    let mut bytes = fs::read(segment_path(dir.path(), 1)).unwrap();
+    bytes.remove(SEGMENT_HEADER_BYTES + RECORD_HEADER_BYTES + 1);
+    assert!(matches!(recover_records(&bytes), Err(WalError::Damaged { .. })));
+}
+
+#[test]
+fn an_emptied_segment_fails_startup() {
+    let dir = TempDir::new();
+    three_segments(&dir);
+    fs::write(segment_path(dir.path(), 3), b"").unwrap();
+    assert!(matches!(reopen(&dir), Err(WalError::Emptied { .. })));
 }
 
 #[test]

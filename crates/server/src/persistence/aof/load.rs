@@ -13,11 +13,10 @@ use anyhow::{Context, anyhow, bail, ensure};
 use slotward_config::Settings;
 use slotward_encryption::{EncryptedDisk, key_store};
 use slotward_keyspace::DbIndex;
-use slotward_persistence::Disk;
 use slotward_persistence::aof::{
-    CommandFile, Journal, OVERLONG_COMMAND, Segment, Verdict, Verifier, check, has_rdb_magic,
-    is_emptied_base,
+    CommandFile, Journal, Segment, Verdict, Verifier, check, has_rdb_magic, is_emptied_base,
 };
+use slotward_persistence::{Disk, truncate_with_backup};
 use slotward_topology::ShardId;
 
 use slotward_replication::StreamError;
@@ -55,6 +54,7 @@ pub(crate) async fn start(node: &Arc<Node>) -> anyhow::Result<()> {
     if journal.manifest().is_empty() || outdated::is_superseded_by_snapshot(node, &settings)? {
         // The AOF was just enabled: load the existing snapshot so that its data is not lost.
         loading::load_snapshot(node).await?;
+        keep_unlisted_files(&journal)?;
         tracing::info!("Creating AOF base file on server start");
         node.persistence.aof.set_phase(Phase::Starting);
         let completion = rewrite::begin(node, rewrite::RewriteKind::Restart);
@@ -63,6 +63,7 @@ pub(crate) async fn start(node: &Arc<Node>) -> anyhow::Result<()> {
         return Ok(());
     }
     let end = load(node, &journal, &settings).await?;
+    keep_unlisted_files(&journal)?;
     // With sentinels, a restarted node is never master on its own account (rule 4), so it restores
     // its position as a replica.
     if let Some(stream) = end.position.position() {
@@ -77,6 +78,16 @@ pub(crate) async fn start(node: &Arc<Node>) -> anyhow::Result<()> {
         .call_writer(node, move |writer| writer.resume(journal, reader, end))
         .await?;
     result.map_err(|error| anyhow!("Can't open the append-only file: {}", os_error_text(&error)))
+}
+
+fn keep_unlisted_files(journal: &Journal) -> anyhow::Result<()> {
+    let kept = journal.keep_unlisted_files().context("Can't rename an unlisted file of the AOF")?;
+    for name in kept {
+        tracing::warn!(
+            "a file that the AOF manifest does not list is not loaded, and kept as {name}"
+        );
+    }
+    Ok(())
 }
 
 /// Migrates a pre-7 Redis single-file AOF.
@@ -215,8 +226,9 @@ async fn load(
         is_verified: base > 0,
     };
     for (index, (part, len)) in files.iter().enumerate() {
-        // Trailing empty files do not count.
-        let is_last = files[index + 1..].iter().all(|(_, len)| *len == 0);
+        // Trailing empty files do not count, except after a base: that was complete before them.
+        let is_base = index == 0 && loader.has_base;
+        let is_last = files[index + 1..].iter().all(|(_, len)| *len == 0 && !is_base);
         let file = loader.load(&part.name, index == 0, is_last).await?;
         end.position = end.position.followed_by(file.position);
         end.unsealed = file.unsealed;
@@ -371,9 +383,10 @@ impl Loader<'_> {
 
     fn truncate(&self, name: &str, at: u64) -> anyhow::Result<()> {
         tracing::warn!("!!! Truncating the AOF {name} at offset {at} !!!");
-        let mut file = self.disk.append(name)?;
-        file.truncate(at)?;
-        Ok(file.sync()?)
+        let kept = truncate_with_backup(&self.disk, name, at)
+            .with_context(|| format!("The AOF {name} is not truncated"))?;
+        tracing::warn!("The bytes from that offset on are kept in {kept}");
+        Ok(())
     }
 }
 
@@ -469,7 +482,9 @@ async fn replay(
                 Err(StreamError::BadDatabase(db)) if db.parse::<u16>().is_ok() => {
                     bail!("The append only file {name} uses database {db}: raise `databases`")
                 }
-                Err(error) => return Err(corruption(name, file_bytes, at.0, &error)),
+                Err(error) => {
+                    return Err(corruption(name, file_bytes, at.0, &file.explain(&error)));
+                }
             };
             if let Err(error) = verifier.on_unit(&unit) {
                 batches.finish(ignore).await.map_err(batch_error)?;
@@ -504,10 +519,8 @@ async fn replay(
     if let Some((at, range)) = file.damage() {
         return Err(corruption(name, file_bytes, at, &range));
     }
-    match file.torn_at() {
-        Some(at) if file.has_overlong_command()? => {
-            Err(corruption(name, file_bytes, at, &OVERLONG_COMMAND))
-        }
-        torn_at => Ok(ReplayOutcome { verifier, torn_at, position, shard_epoch }),
+    match (file.torn_at(), file.tail_damage()?) {
+        (Some(at), Some(damage)) => Err(corruption(name, file_bytes, at, &damage)),
+        (torn_at, _) => Ok(ReplayOutcome { verifier, torn_at, position, shard_epoch }),
     }
 }
