@@ -133,13 +133,21 @@ async fn set(call: &mut NodeCall<'_>) -> CommandResult {
     // Apply even if the value is unchanged: the default user's passwords may have changed since.
     module_change.commit();
     if pairs.iter().any(|(name, _)| name.eq_ignore_ascii_case("requirepass")) {
-        let node = call.node;
         let has_sentinels = crate::cluster::control::has_sentinels(call.node);
-        node.acl.on_requirepass(
-            node.commands.registry(),
-            &node.live.load().settings,
-            has_sentinels,
-        );
+        let apply = move |node: &Node| {
+            let settings = node.live.load().settings.clone();
+            node.acl.on_requirepass(node.commands.registry(), &settings, has_sentinels);
+        };
+        if has_sentinels {
+            // It saves the password until the cluster has it.
+            let applied = call.write_file(move |node| {
+                apply(node);
+                Ok(())
+            });
+            applied.await.map_err(|error| CmdError::Other(format!("ERR {error}").into()))?;
+        } else {
+            apply(call.node);
+        }
     }
     call.node.update_credentials();
     settings::shared::update_secrets(call.node, &call.conn.client, &pairs);

@@ -344,6 +344,8 @@ fn propagate(
     db: DbIndex,
     command: OwnedArgs,
 ) {
+    // A message need not be durable, but it takes room in the log.
+    conn.has_written |= node.persistence.aof.is_far_behind(node.replication.offset());
     if let Some(buffered) = &mut conn.pending_effects {
         buffered.push((db, command));
         return;

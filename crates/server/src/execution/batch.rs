@@ -116,7 +116,7 @@ impl<'b> Batch<'b> {
                 Box::pin(self.worker.node.pubsub.wait_for_capacity()).await;
             }
             let node = &self.worker.node;
-            if node.persistence.pressure.is_over_limit()
+            if (self.conn.has_written && node.persistence.pressure.is_over_limit())
                 || node.search.pressure().is_over_limit()
                 || node.regions.is_far_ahead_of_counter(self.conn.last_write)
             {
@@ -212,7 +212,7 @@ impl<'b> Batch<'b> {
     /// Applies backpressure from snapshots, indexing and the counting of region positions.
     async fn wait_for_background_work(&self) {
         let node = &self.worker.node;
-        if node.persistence.pressure.is_over_limit() {
+        if self.conn.has_written && node.persistence.pressure.is_over_limit() {
             let waited = node.persistence.pressure.wait_for_capacity().await.as_millis() as u64;
             node.observe.record_latency(&self.admission.live.settings, "snapshot-pressure", waited);
         }

@@ -90,8 +90,8 @@ pub(crate) struct UnblockReply {
     bytes: Vec<u8>,
     /// The node's role when the reply was produced, if the reply exposes data.
     role: Option<RoleWord>,
-    /// The log offset after the command's effect; `Some` also means that the statistics already
-    /// count the command.
+    /// The log offset after the command's effect, or 0 if it had none. `Some` also means that the
+    /// statistics already count the command.
     executed_offset: Option<ReplOffset>,
     /// Close the connection after this reply.
     closes: bool,
@@ -434,7 +434,7 @@ impl ExecutionContext<'_> {
         let receives_pushes = std::mem::replace(&mut self.conn.receives_pushes, false);
         // Attribute the command to the blocked client.
         let client = std::mem::replace(&mut self.conn.client, wait.client.clone());
-        let last_write = self.conn.last_write;
+        let last_write = std::mem::replace(&mut self.conn.last_write, ReplOffset(0));
         let mut reply = Reply::new(Vec::new(), wait.protocol);
         let mut context = ExecutionContext {
             node: self.node,
@@ -498,7 +498,10 @@ impl ExecutionContext<'_> {
             self.conn.pin_role(self.admission.role);
         }
         match reply.executed_offset {
-            Some(offset) => self.conn.last_write = self.conn.last_write.max(offset),
+            Some(offset) => {
+                self.conn.has_written |= offset > ReplOffset(0);
+                self.conn.last_write = self.conn.last_write.max(offset);
+            }
             None => self.count_unserved(&reply),
         }
         self.conn.closing |= reply.closes;

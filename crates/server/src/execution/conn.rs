@@ -131,6 +131,9 @@ pub(crate) struct Conn {
     pub(crate) last_write: ReplOffset,
     /// The last write that has passed the check for [replica lag](super::replica_lag).
     pub(super) paced_write: ReplOffset,
+    /// Whether the unwritten replies acknowledge a write. Only these wait for a slow disk, unless
+    /// `appendfsync` is `always`.
+    pub(crate) has_written: bool,
     /// The effects to propagate, collected while `EXEC` or a script runs.
     pub(crate) pending_effects: Option<PendingEffects>,
     /// The earlier state of the keys that the running script or transaction has changed.
@@ -259,6 +262,7 @@ impl Conn {
             awaits_in_sync: false,
             reply_offset: ReplOffset(0),
             last_write: ReplOffset(0),
+            has_written: false,
             pending_effects: None,
             paced_write: ReplOffset(0),
             undo: None,

@@ -44,6 +44,7 @@ pub(crate) fn start(node: &Arc<Node>) -> std::io::Result<()> {
 }
 
 fn run(node: &Node) {
+    // It holds slot locks, so it must not wait for a CPU at a low priority.
     allow_preemption();
     pin_to_cpus(&node.live.load().settings.bio_cpulist);
     slotward_allocator::disable_thread_caches();

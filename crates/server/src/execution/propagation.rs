@@ -53,6 +53,8 @@ impl ExecutionContext<'_> {
     ) {
         let changes = self.effects.changes();
         self.worker.stats.changes.add(changes);
+        let is_write = changes > 0 || self.effects.rewritten().is_some();
+        self.conn.has_written |= is_write;
         if !expired.is_empty() {
             self.node.stats.shared.on_expirations(&expired);
         }
@@ -65,7 +67,7 @@ impl ExecutionContext<'_> {
         let is_staged = expired.is_empty()
             && self.conn.pending_effects.is_none()
             && !self.node.commands.has_renamed()
-            && (changes > 0 || self.effects.rewritten().is_some())
+            && is_write
             && slot.is_some_and(|slot| self.stage(slot, argv));
         if !is_staged {
             self.propagate_now(slot, argv, expired);

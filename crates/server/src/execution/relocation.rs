@@ -89,6 +89,7 @@ impl Conn {
             pending_reply_count: _,
             awaits_in_sync: _,
             reply_offset: _,
+            has_written: _,
             pending_effects: _,
             paced_write: _,
             undo: _,

@@ -13,6 +13,8 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll};
 
+use slotward_persistence::aof::SyncPolicy;
+
 use crate::execution::conn::{CloseReason, Conn};
 use crate::execution::in_sync;
 use crate::execution::output_buffer;
@@ -86,12 +88,17 @@ pub(crate) async fn write(
 ) -> Result<(), CloseReason> {
     let node = &worker.node;
     node.replication.wake();
-    let must_wait = node.persistence.aof.holds_replies(node.replication.offset())
-        && (conn.exposes_data() || node.persistence.aof.holds_replies(conn.last_write));
+    let aof = &node.persistence.aof;
+    let has_written = std::mem::take(&mut conn.has_written);
+    let holds_reads =
+        || SyncPolicy::from_setting(node.live.load().settings.appendfsync) == SyncPolicy::Always;
+    let must_wait = aof.holds_replies(node.replication.offset())
+        && (has_written
+            || ((conn.exposes_data() || aof.holds_replies(conn.last_write)) && holds_reads()));
     let awaited_offset = conn.awaited_offset(node);
     if must_wait && !replies.buffer.is_empty() {
         // Boxed to keep the connection's future small.
-        Box::pin(node.persistence.aof.wait_until_released(worker, conn.last_write)).await?;
+        Box::pin(aof.wait_until_released(worker, conn.last_write)).await?;
     }
     // Each write is checked once, so that the reads after it do not wait.
     if conn.paced_write != conn.last_write {

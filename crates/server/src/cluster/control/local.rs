@@ -14,7 +14,7 @@ use slotward_topology::{Member, Phase, SlotMap, SlotRanges, Topology};
 use slotward_types::Epoch;
 
 use super::state_file::StateFile;
-use super::{ClusterChange, ClusterChangeError, changes};
+use super::{ClusterChange, ClusterChangeError, NODE_STOPPING, changes};
 use crate::cluster::open_slots;
 use crate::execution;
 use crate::node::Node;
@@ -149,12 +149,27 @@ impl LocalAuthority {
         Some(file)
     }
 
-    /// Handles a client's change request.
+    /// Handles a client's change request. The worker's other clients do not wait for the disk.
     pub(super) async fn change(
-        &self,
+        self: &Arc<Self>,
         node: &Arc<Node>,
         change: ClusterChange,
     ) -> Result<String, ClusterChangeError> {
+        let (authority, task_node) = (Arc::clone(self), Arc::clone(node));
+        let task = slotward_tasks::spawn_blocking(move || authority.execute(&task_node, change));
+        let (reply, then_flush) = task.await.map_err(|_| NODE_STOPPING)??;
+        if then_flush {
+            changes::flush_data(node).await;
+        }
+        Ok(reply)
+    }
+
+    /// Returns the reply, and whether the data must be flushed.
+    fn execute(
+        &self,
+        node: &Arc<Node>,
+        change: ClusterChange,
+    ) -> Result<(String, bool), ClusterChangeError> {
         if self.frozen.load(Ordering::SeqCst) {
             return Err(known_error::JOINING.into());
         }
@@ -170,14 +185,11 @@ impl LocalAuthority {
             features: slotward_topology::Features::NONE,
         };
         match changes::plan(&ctx, change)? {
-            changes::Plan::Done(reply) => Ok(reply),
+            changes::Plan::Done(reply) => Ok((reply, false)),
             changes::Plan::Failover(_) => Err("ERR there is no node to fail over to".into()),
             changes::Plan::Propose { entry, reply, then_flush } => {
                 self.commit(node, &entry)?;
-                if then_flush {
-                    changes::flush_data(node).await;
-                }
-                Ok(reply)
+                Ok((reply, then_flush))
             }
         }
     }

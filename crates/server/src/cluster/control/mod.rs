@@ -84,7 +84,7 @@ pub(crate) struct ControlHandle {
 #[derive(Debug)]
 enum Authority {
     Sentinels(mpsc::UnboundedSender<Input>),
-    Local(Box<LocalAuthority>),
+    Local(Arc<LocalAuthority>),
     /// The node was released: it is a plain server.
     Unmanaged,
 }
@@ -288,7 +288,7 @@ fn start_authority(node: &Arc<Node>, sentinel_group: Option<&SentinelGroup>) -> 
     let authority = match sentinel_group {
         None => {
             let path = dir.join(format!("slotward-topology-{port}.bin"));
-            let local = Box::new(LocalAuthority::start(node, file, path, registration)?);
+            let local = Arc::new(LocalAuthority::start(node, file, path, registration)?);
             if let Some(port) = settings.bus_port().filter(|_| settings.cluster_enabled) {
                 node.cluster.sentinel_host.reserve_port(port);
             }

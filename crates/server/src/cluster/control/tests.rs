@@ -54,10 +54,10 @@ impl Directory {
         Directory(path)
     }
 
-    fn authority(&self, node: &Node) -> LocalAuthority {
+    fn authority(&self, node: &Node) -> Arc<LocalAuthority> {
         let file = StateFile::open(&self.0, 7000, me().node).unwrap();
         let registration = registration(&node.live.load().settings, file.member(), None);
-        LocalAuthority::start(node, file, self.0.join("topology"), registration).unwrap()
+        Arc::new(LocalAuthority::start(node, file, self.0.join("topology"), registration).unwrap())
     }
 }
 
@@ -69,7 +69,7 @@ impl Drop for Directory {
 
 fn change(
     node: &Arc<Node>,
-    authority: &LocalAuthority,
+    authority: &Arc<LocalAuthority>,
     change: ClusterChange,
 ) -> Result<String, String> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();

@@ -237,6 +237,7 @@ fn remove(
     if view.remove(&key) {
         call.worker.stats.changes.add(1);
         let command: OwnedArgs = [&b"DEL"[..], key.bytes].into_iter().collect();
+        call.conn.has_written = true;
         if let Some(effects) = &mut call.conn.pending_effects {
             effects.push((db, command));
         } else {

@@ -180,6 +180,7 @@ fn propagate_writes(
     // An active region gets here only with a deletion.
     let notes = call.node.record_removal(DB, key, &[Change::Deleted]);
     let commands = writes.iter().map(|(.., command)| command).chain(&notes);
+    call.conn.has_written = true;
     match &mut call.conn.pending_effects {
         Some(buffered) => buffered.extend(commands.map(|command| (DB, command.clone()))),
         None => {

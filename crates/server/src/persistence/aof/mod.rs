@@ -49,9 +49,9 @@ pub(crate) use rewrite::tick;
 pub(crate) use tail::read_tail;
 use writer::Writer;
 
-/// Replies are held once the AOF lags this many bytes behind the replication log.
+/// Writers are held once the AOF lags this many bytes behind the replication log.
 const LAG_BYTES_MAX: u64 = 64 << 20;
-/// Under `everysec`, replies are held once an fsync takes this long, which bounds data loss.
+/// Under `everysec`, writers are held once an fsync takes this long, which bounds data loss.
 const SYNC_MS_MAX: u64 = 2000;
 /// Where no reply waits for the AOF, it is given up once it has lagged by [`LAG_BYTES_MAX`] for
 /// this long, or with a write that has been pending for half of it.
@@ -259,7 +259,7 @@ impl Aof {
         settings.no_appendfsync_on_rewrite && self.is_rewriting()
     }
 
-    /// Holds replies while the disk cannot keep up. Called a few times a second.
+    /// Holds the replies to writes while the disk cannot keep up. Called a few times a second.
     fn apply_backpressure(&self, node: &Node) {
         if self.phase() != Phase::On || self.has_failed.load(Ordering::Relaxed) {
             return;

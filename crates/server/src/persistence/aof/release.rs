@@ -1,15 +1,24 @@
 //! Holds replies until the data they expose is durable.
+//!
+//! Under `always`, that applies to every reply with data. Under the other policies, holding only
+//! bounds what a crash loses and what the log retains, so only writers wait.
 
 use std::sync::atomic::Ordering;
 
 use slotward_types::ReplOffset;
 
-use super::Aof;
+use super::{Aof, LAG_BYTES_MAX};
 use crate::execution::conn::CloseReason;
 use crate::execution::worker::Worker;
 use crate::node::Node;
 
 impl Aof {
+    /// Whether the log retains so much for the AOF that whoever adds to it must wait.
+    pub(crate) fn is_far_behind(&self, log_end: ReplOffset) -> bool {
+        self.holds_replies(log_end)
+            && log_end.0.saturating_sub(self.written_offset.load(Ordering::Relaxed)) > LAG_BYTES_MAX
+    }
+
     /// Whether replies that depend on the log up to `log_end` must be held.
     #[inline]
     pub(crate) fn holds_replies(&self, log_end: ReplOffset) -> bool {

@@ -74,9 +74,10 @@ impl Acl {
             && new != old
             && (self.version() > 0 || files::cache_path(settings).exists())
         {
-            let mut pending = self.pending_password.lock();
             let rules = password_rules(&new);
-            let mut old_rules = pending.take().map(|before| before.old_rules).unwrap_or_default();
+            // A worker polls this lock, so it is not held during the write.
+            let before = self.pending_password.lock().take();
+            let mut old_rules = before.map(|before| before.old_rules).unwrap_or_default();
             old_rules.push(password_rules(&old));
             old_rules.retain(|before| *before != rules);
             let text = format!("{}\n{rules}\n", old_rules.join("\n"));
@@ -84,7 +85,7 @@ impl Acl {
                 tracing::error!(%error, "cannot save the new password to disk");
             }
             let due_at = Instant::now() + PROPAGATION_DELAY;
-            *pending = Some(PendingPassword { old_rules, rules, due_at });
+            *self.pending_password.lock() = Some(PendingPassword { old_rules, rules, due_at });
         }
         self.default.set_user(new);
     }

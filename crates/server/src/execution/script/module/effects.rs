@@ -150,6 +150,7 @@ impl ModuleHost<'_, '_> {
             changed = self.journal.keys_with(ValueChange::Read);
         }
         self.script.context.worker.stats.changes.add(changed.len() as u64);
+        self.script.context.conn.has_written |= has_request || !changed.is_empty();
         if !self.is_logged() {
             return;
         }
