@@ -129,6 +129,9 @@ fn check_clients(node: &Node, client_cursor: &mut u64, unauthenticated: &mut Una
     let batch_size = node.clients.count() / 10 + 1;
     for client in node.clients.next_batch(client_cursor, batch_size) {
         client_eviction::enforce_soft_limit(&node.stats, &client, &live.settings);
+        if client.is_evicted() {
+            client.wake_evicted();
+        }
         close_if_idle(&client, live.settings.timeout);
         if client.account.load().is_none()
             && !client.has_flag(mark::MASTER) && !client.has_flag(mark::RELAYED)

@@ -45,6 +45,10 @@ const READ_BYTES_PER_TURN: usize = 4 << 20;
 /// Minimum growth of a partial command's buffer.
 const INPUT_BYTES_STEP: usize = 16 << 10;
 
+/// The last reply to an evicted client.
+const EVICTED: &str = "ERR closing the connection: clients need more memory than \
+    'maxmemory-clients' allows, and this one is among the largest";
+
 /// The received part of an incomplete command.
 #[derive(Default)]
 struct QueryBuffer {
@@ -83,7 +87,23 @@ pub(super) struct Connection {
 /// The reason that a worker stops serving a connection.
 enum Exit {
     Closed(CloseReason),
+    /// Evicted between two requests, so that an error cannot be taken for the reply to a command
+    /// that has run.
+    Evicted,
     Moved(Destination),
+}
+
+impl Exit {
+    /// The end of a connection whose replies have all been written or buffered.
+    fn between_requests(conn: &Conn) -> Exit {
+        // A push message may be half written, and a forwarded or blocked command may yet run.
+        let is_settled =
+            !conn.mailbox.has_messages() && conn.proxy.is_none() && conn.blocked.is_none();
+        match conn.client.is_evicted() && is_settled {
+            true => Exit::Evicted,
+            false => CloseReason::Closed.into(),
+        }
+    }
 }
 
 impl From<CloseReason> for Exit {
@@ -179,9 +199,11 @@ impl Connection {
     }
 
     async fn finish(self, exit: Exit) {
-        let Connection { worker, stream, mut conn, input, limiter } = self;
+        let Connection { worker, mut stream, mut conn, mut input, limiter } = self;
+        let is_evicted = matches!(exit, Exit::Evicted);
         let end = match exit {
             Exit::Closed(end) => end,
+            Exit::Evicted => CloseReason::Closed,
             Exit::Moved(destination) => {
                 return relocation::depart(&worker, (stream, input.buffer), conn, destination)
                     .await;
@@ -202,6 +224,11 @@ impl Connection {
         conn.set_write_acks(node, WriteAcks::Default);
         node.observe.remove_monitor(&client);
         worker.subscribers.borrow_mut().unregister(client.id);
+        if is_evicted && conn.output_buffer.is_none() {
+            input = QueryBuffer::default();
+            client.buffers.clear();
+            Box::pin(refuse_request(&worker, &mut stream, &mut conn, EVICTED.to_owned())).await;
+        }
         let takeover = conn.takeover.take();
         let handshake = conn.replconf.take();
         drop(conn);
@@ -297,7 +324,7 @@ async fn request_loop(
                 Ok(()) => continue,
                 Err(reason) => return reason.into(),
             },
-            Ok(WakeEvent::Eof) => return CloseReason::Closed.into(),
+            Ok(WakeEvent::Eof) => return Exit::between_requests(conn),
             Err(error) => {
                 tracing::debug!(client = conn.client.id, %error, "a connection broke");
                 return CloseReason::Closed.into();
@@ -320,7 +347,7 @@ async fn request_loop(
             return Box::pin(refuse_request(worker, stream, conn, error.to_string())).await.into();
         }
         if conn.client.is_killed() {
-            return CloseReason::Closed.into();
+            return Exit::between_requests(conn);
         }
         if conn.throttle.is_due && conn.blocked.is_none() {
             Box::pin(backpressure::wait(worker, conn)).await;
@@ -503,7 +530,7 @@ fn check_request_size(node: &Node, input: &QueryBuffer) -> Result<(), CmdError> 
     node.live.load().data.memory_limit.check(input.needed_len)
 }
 
-/// Replies to a request that is too large to buffer. Its rest is read and discarded, because a
+/// Replies to a request that cannot be buffered. Its rest is read and discarded, because a
 /// client that is still sending would get a connection reset instead of the reply.
 async fn refuse_request(
     worker: &Rc<Worker>,

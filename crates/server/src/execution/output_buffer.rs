@@ -29,6 +29,11 @@ use crate::services::clients::{Client, mark};
 
 /// Reading resumes after the client has accepted no output for this long.
 const STALL_TIMEOUT: Duration = Duration::from_millis(100);
+/// The same while clients exceed their limit, when buffering for a slow client would cost it its
+/// connection.
+const STALL_TIMEOUT_OVER_LIMIT: Duration = Duration::from_secs(1);
+/// A client is behind once output has waited this long, however steadily it reads.
+const BEHIND_AFTER: Duration = Duration::from_millis(500);
 /// Interval between checks of the soft limit.
 const LIMIT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Minimum chunk size. Small replies share a chunk.
@@ -53,8 +58,8 @@ pub(crate) struct OutputBuffer {
     largest_chunk: usize,
     /// The role the replies were produced in, if they expose data.
     reply_role: Option<RoleWord>,
-    /// The client accepted nothing within the stall timeout.
-    is_stalled: bool,
+    /// For how long the client has been seen to accept nothing.
+    stalled_for: Duration,
     /// The time buffering started.
     started_at: Option<Instant>,
     /// Output that is being read, and so will be freed soon.
@@ -114,10 +119,20 @@ impl OutputBuffer {
         }
     }
 
-    /// Publishes the memory usage. Output counts against the client only once it stops reading,
-    /// which a proxy link never does.
+    /// Whether the client may be waiting to send more before it reads.
+    fn is_stalled(&self, worker: &Worker) -> bool {
+        match worker.node.live.load().exceeded_client_limit() {
+            Some(_) => self.stalled_for >= STALL_TIMEOUT_OVER_LIMIT,
+            None => self.stalled_for >= STALL_TIMEOUT,
+        }
+    }
+
+    /// Publishes the memory usage. Output counts against the client only once it is behind, which
+    /// a proxy link never is.
     fn publish_usage(&mut self, client: &Client) {
-        let is_unread = self.is_stalled && client.has_output_limit();
+        let is_behind = !self.stalled_for.is_zero()
+            || self.started_at.is_some_and(|since| since.elapsed() >= BEHIND_AFTER);
+        let is_unread = is_behind && client.has_output_limit();
         let unread = if is_unread { self.copied_bytes } else { 0 };
         self.working.set(self.copied_bytes - unread);
         client.buffers.set_output(unread as u64, self.largest_chunk as u64);
@@ -177,7 +192,7 @@ impl Conn {
         let written = output.write(worker, stream).map_err(|_| CloseReason::Closed)?;
         if written > 0 {
             self.client.bytes_out.add(written as u64);
-            output.is_stalled = false;
+            output.stalled_for = Duration::ZERO;
         }
         output.publish_usage(&self.client);
         let remaining = output.pending_bytes;
@@ -278,7 +293,11 @@ pub(crate) fn enqueue<'r>(
     drop(copying);
     match conn.write_buffered(worker, stream)? {
         true => Ok(()),
-        false => conn.check_output_limit(worker),
+        false => {
+            // One batch of requests can produce many times the limit before it ends.
+            worker.node.limit_client_buffers(&worker.node.live.load());
+            conn.check_output_limit(worker)
+        }
     }
 }
 
@@ -290,7 +309,7 @@ pub(crate) async fn apply_backpressure(
     conn: &mut Conn,
 ) -> Result<(), CloseReason> {
     // Boxed to keep the connection's future small.
-    match conn.output_buffer.as_ref().is_some_and(|output| !output.is_stalled) {
+    match conn.output_buffer.as_ref().is_some_and(|output| !output.is_stalled(worker)) {
         true => Box::pin(drain_until_stalled(worker, stream, conn)).await,
         false => Ok(()),
     }
@@ -302,22 +321,24 @@ async fn drain_until_stalled(
     conn: &mut Conn,
 ) -> Result<(), CloseReason> {
     loop {
+        let unsent_before = conn.client.unsent_bytes();
         match conn.wait_buffered(worker, stream, STALL_TIMEOUT).await? {
             Some(true) => return Ok(()),
             Some(false) => conn.check_output_limit(worker)?,
             // An entry reads its links whatever it has left to send, so waiting cannot deadlock.
             None if conn.is_shared_link() => conn.check_output_limit(worker)?,
             None => {
-                if let Some(output) = &mut conn.output_buffer {
-                    output.is_stalled = true;
-                    output.publish_usage(&conn.client);
+                let is_reading = conn.client.unsent_bytes() < unsent_before;
+                let Some(output) = &mut conn.output_buffer else { return Ok(()) };
+                output.stalled_for =
+                    if is_reading { Duration::ZERO } else { output.stalled_for + STALL_TIMEOUT };
+                output.publish_usage(&conn.client);
+                if output.is_stalled(worker) {
+                    // Record the latency now: the client may never read.
+                    record_output_latency(worker, output.started_at);
+                    return conn.check_output_limit(worker);
                 }
-                // Record the latency now: the client may never read.
-                record_output_latency(
-                    worker,
-                    conn.output_buffer.as_ref().and_then(|output| output.started_at),
-                );
-                return conn.check_output_limit(worker);
+                conn.check_output_limit(worker)?;
             }
         }
     }

@@ -196,6 +196,7 @@ pub(crate) async fn deliver_pushes(
             Ok(count) => {
                 worker.stats.writes.add(1);
                 worker.stats.bytes_out.add(count as u64);
+                conn.client.bytes_out.add(count as u64);
                 mailbox.advance(count);
             }
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {

@@ -12,6 +12,7 @@ use slotward_resp::Limits;
 use slotward_types::ModuleTypes;
 
 use crate::platform::machine::Machine;
+use crate::services::default_client_limit::DefaultLimit;
 use crate::services::eviction::Policy;
 use crate::services::observe::LogThresholds;
 use crate::services::pubsub;
@@ -52,7 +53,7 @@ pub(crate) struct LiveSettings {
     /// Limit on the total memory of all clients, unless `maxmemory-clients` has its default.
     pub(crate) client_memory_max: Option<u64>,
     /// Limit on the memory that clients own, if `maxmemory-clients` has its default.
-    pub(crate) default_client_memory_max: Option<u64>,
+    pub(crate) default_client_limit: Option<DefaultLimit>,
     /// Whether replies wait for the in-sync set, unless the connection overrides this.
     pub(crate) waits_in_sync: bool,
     /// The output buffer limit of normal clients.
@@ -69,7 +70,8 @@ impl LiveSettings {
         let script_limits = [to_usize(settings.script_memory_limit), atomic_memory_limit.bytes];
         let client_limit = settings.maxmemory_clients.to_bytes(maxmemory);
         let has_default_client_limit = settings.maxmemory_clients == DEFAULT_CLIENT_LIMIT;
-        let client_limit_min = CLIENT_BYTES_MIN.min(spare_memory(&machine, maxmemory));
+        let spare_bytes = spare_memory(&machine, maxmemory);
+        let client_limit_min = CLIENT_BYTES_MIN.min(spare_bytes);
         LiveSettings {
             atomic_memory_limit,
             script_memory_max: script_limits
@@ -90,9 +92,9 @@ impl LiveSettings {
             log_thresholds: LogThresholds::of(&settings),
             tracks_latency: settings.latency_tracking,
             client_memory_max: client_limit.filter(|_| !has_default_client_limit),
-            default_client_memory_max: client_limit
-                .filter(|_| has_default_client_limit)
-                .map(|limit| limit.max(client_limit_min)),
+            default_client_limit: client_limit.filter(|_| has_default_client_limit).map(|limit| {
+                DefaultLimit::new(limit.max(client_limit_min), maxmemory, spare_bytes)
+            }),
             waits_in_sync: settings.write_acks == "insync",
             output_limit: settings.client_output_buffer_limit.normal,
             machine,

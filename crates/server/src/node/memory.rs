@@ -12,6 +12,7 @@ use crate::platform::working_memory::WorkingMemory;
 use crate::services::client_buffers::ClientBuffers;
 use crate::services::client_eviction;
 use crate::services::clients::Client;
+use crate::services::default_client_limit::DefaultLimit;
 
 /// Time for the last buffers of a snapshot to drain.
 const SNAPSHOT_DRAIN_MS: u64 = 500;
@@ -64,6 +65,16 @@ fn working_memory_max(live: &LiveSettings) -> u64 {
     spare_memory(&live.machine, live.maxmemory)
 }
 
+impl LiveSettings {
+    /// The default of `maxmemory-clients`, if clients exceed it while memory is full.
+    #[inline]
+    pub(crate) fn exceeded_client_limit(&self) -> Option<DefaultLimit> {
+        self.default_client_limit.filter(|limit| {
+            ClientBuffers::total() > limit.bytes && memory::allocated() > self.maxmemory
+        })
+    }
+}
+
 impl Node {
     /// The memory that counts towards `maxmemory`. Cheap enough for every command.
     #[inline]
@@ -97,16 +108,15 @@ impl Node {
 
     /// The memory of clients that is within `maxmemory-clients`, and messages on their way to them.
     fn client_bytes_not_counted(&self, live: &LiveSettings) -> u64 {
-        let tolerated = self.clients.tolerated_bytes.load(Ordering::Relaxed);
-        let limit = match live.default_client_memory_max {
-            Some(limit) => limit + tolerated.min(working_memory_max(live)),
+        let limit = match live.default_client_limit {
+            Some(limit) => limit.uncounted_bytes,
             None => live.client_memory_max.unwrap_or(0),
         };
         let bytes = ClientBuffers::total().min(limit) + self.pubsub.queued_bytes();
         if bytes < CLIENT_BYTES_MIN {
             return 0;
         }
-        // A message counts once for each recipient, but exists only once.
+        // The queues count a message once for each worker or recipient, but it exists only once.
         let data = self.memory.at_start + self.keyspace.memory_used();
         bytes.min(memory::allocated().saturating_sub(data))
     }
@@ -121,11 +131,8 @@ impl Node {
     /// Enforces the default of `maxmemory-clients`, which applies only above `maxmemory`.
     #[inline]
     pub(crate) fn limit_client_buffers(&self, live: &LiveSettings) {
-        if let Some(limit) = live.default_client_memory_max
-            && ClientBuffers::total() > limit
-            && memory::allocated() > live.maxmemory
-        {
-            client_eviction::enforce_default_limit(&self.clients, &self.stats, limit);
+        if let Some(limit) = live.exceeded_client_limit() {
+            limit.enforce(&self.clients, &self.stats);
         }
     }
 
@@ -137,9 +144,6 @@ impl Node {
             client_eviction::evict(&self.clients, &self.stats, limit);
         }
         self.clients.recheck_bytes.store(0, Ordering::Relaxed);
-        if live.default_client_memory_max.is_none_or(|limit| ClientBuffers::total() <= limit) {
-            self.clients.tolerated_bytes.store(0, Ordering::Relaxed);
-        }
         self.limit_client_buffers(&live);
     }
 

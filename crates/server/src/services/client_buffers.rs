@@ -1,10 +1,13 @@
 //! The memory that clients own. No keys are evicted for it, up to `maxmemory-clients`.
 //!
 //! Unlike the sizes in `CLIENT LIST`, it leaves out values that a reply shares with the keyspace,
-//! and replies that are being read.
+//! and replies that are being read. A push message counts once, however many clients wait for it.
 
 use std::cell::Cell;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+
+use parking_lot::Mutex;
+use slotward_types::Millis;
 
 /// Each thread publishes its changes in batches of this size, to avoid contention.
 const BATCH_BYTES: u64 = 64 << 10;
@@ -12,7 +15,33 @@ const BATCH_BYTES: u64 = 64 << 10;
 static TOTAL: AtomicI64 = AtomicI64::new(0);
 
 thread_local! {
-    static UNPUBLISHED: Cell<i64> = const { Cell::new(0) };
+    static UNPUBLISHED: Unpublished = const { Unpublished(Cell::new(0)) };
+}
+
+/// A thread's changes to the total, which must outlive it.
+struct Unpublished(Cell<i64>);
+
+impl Drop for Unpublished {
+    fn drop(&mut self) {
+        TOTAL.fetch_add(self.0.take(), Ordering::Relaxed);
+    }
+}
+
+/// Memory that several clients hold. It is part of the total until this is dropped.
+#[derive(Debug)]
+pub(crate) struct SharedBuffer(i64);
+
+impl SharedBuffer {
+    pub(crate) fn new(bytes: usize) -> SharedBuffer {
+        add_to_total(bytes as i64);
+        SharedBuffer(bytes as i64)
+    }
+}
+
+impl Drop for SharedBuffer {
+    fn drop(&mut self) {
+        add_to_total(-self.0);
+    }
 }
 
 /// What a client uses memory for.
@@ -22,7 +51,7 @@ pub(crate) enum Buffer {
     Input,
     /// Replies that the client does not read.
     Output,
-    /// Push messages.
+    /// The queue of push messages, without their shared bodies.
     Pushes,
     /// A transaction, watched keys, subscriptions and tracking state.
     State,
@@ -35,12 +64,14 @@ pub(crate) enum Buffer {
 pub(crate) struct ClientBuffers {
     sizes: [AtomicU64; 5],
     largest_reply: AtomicU64,
+    /// The last argument of [`ClientBuffers::idle_time`], and when it was first seen.
+    progress: Mutex<Option<(u64, Millis)>>,
 }
 
 impl ClientBuffers {
     /// The sum over all clients.
     pub(crate) fn total() -> u64 {
-        (TOTAL.load(Ordering::Relaxed) + UNPUBLISHED.get()).max(0) as u64
+        (TOTAL.load(Ordering::Relaxed) + UNPUBLISHED.with(|own| own.0.get())).max(0) as u64
     }
 
     #[inline]
@@ -66,7 +97,6 @@ impl ClientBuffers {
     /// Call once the buffers have been freed.
     pub(crate) fn clear(&self) {
         let bytes: u64 = self.sizes.iter().map(|size| size.swap(0, Ordering::Relaxed)).sum();
-        // Published at once, because this may be a thread that is about to exit.
         if bytes > 0 {
             TOTAL.fetch_sub(bytes as i64, Ordering::Relaxed);
         }
@@ -75,6 +105,13 @@ impl ClientBuffers {
     /// The sum of this client's buffers.
     pub(crate) fn bytes(&self) -> u64 {
         self.sizes.iter().map(|size| size.load(Ordering::Relaxed)).sum()
+    }
+
+    /// For how long the count of bytes that the client has `transferred` has been the same.
+    pub(crate) fn idle_time(&self, transferred: u64, now: Millis) -> Millis {
+        let mut progress = self.progress.lock();
+        progress.take_if(|(before, _)| *before != transferred);
+        now.since(progress.get_or_insert((transferred, now)).1)
     }
 
     /// The size of the client's largest request or reply.
@@ -90,8 +127,13 @@ impl Drop for ClientBuffers {
 }
 
 fn add_to_total(change: i64) {
-    UNPUBLISHED.set(UNPUBLISHED.get() + change);
-    if UNPUBLISHED.get().unsigned_abs() >= BATCH_BYTES {
-        TOTAL.fetch_add(UNPUBLISHED.take(), Ordering::Relaxed);
+    let due = UNPUBLISHED.try_with(|Unpublished(own)| {
+        own.set(own.get() + change);
+        if own.get().unsigned_abs() >= BATCH_BYTES { own.take() } else { 0 }
+    });
+    // A thread that is exiting has no batch any more.
+    let due = due.unwrap_or(change);
+    if due != 0 {
+        TOTAL.fetch_add(due, Ordering::Relaxed);
     }
 }

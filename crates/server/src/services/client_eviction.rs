@@ -4,7 +4,7 @@
 //! without a limit. When the total exceeds the limit, it is recomputed and the largest clients are
 //! evicted first.
 //!
-//! The default limit is more lenient: see [`enforce_default_limit`].
+//! The default limit is more lenient: see [`super::default_client_limit`].
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -13,7 +13,6 @@ use slotward_config::Settings;
 use slotward_types::Millis;
 
 use crate::platform::clock;
-use crate::services::client_buffers::ClientBuffers;
 use crate::services::clients::{Client, Clients, mark};
 use crate::services::stats::Stats;
 
@@ -57,7 +56,7 @@ pub(crate) fn evict(clients: &Clients, stats: &Stats, limit: u64) {
     let mut candidates: Vec<(u64, Arc<Client>)> = clients
         .all()
         .into_iter()
-        .filter(|client| is_limited(client))
+        .filter(|client| client.is_evictable())
         .map(|client| (client.memory_bytes(), client))
         .collect();
     let mut sum: u64 = candidates.iter().map(|(bytes, _)| *bytes).sum();
@@ -76,46 +75,10 @@ pub(crate) fn evict(clients: &Clients, stats: &Stats, limit: u64) {
     clients.memory.store(sum, Ordering::Relaxed);
 }
 
-fn is_limited(client: &Client) -> bool {
-    client.has_output_limit() && !client.is_killed() && matches!(client.kind(), "normal" | "pubsub")
-}
-
 fn close(stats: &Stats, client: &Client, bytes: u64) {
     tracing::info!(client = client.id, bytes, "closing a client: maxmemory-clients");
     stats.clients_evicted.fetch_add(1, Ordering::Relaxed);
     client.kill();
-}
-
-/// Evicts the clients that own the most memory, if the only alternative is to evict keys. One
-/// request or reply may exceed the limit, since other limits have already allowed it.
-pub(crate) fn enforce_default_limit(clients: &Clients, stats: &Stats, limit: u64) {
-    /// If no client can be evicted, look again once the buffers have grown by this fraction.
-    const RECHECK_DIVISOR: u64 = 16;
-    let total = ClientBuffers::total();
-    if total <= limit.max(clients.recheck_bytes.load(Ordering::Relaxed)) {
-        return;
-    }
-    let Some(_guard) = clients.eviction_lock.try_lock() else { return };
-    let mut candidates: Vec<(u64, Arc<Client>)> = clients
-        .all()
-        .into_iter()
-        .filter(|client| is_limited(client))
-        .map(|client| (client.buffers.bytes(), client))
-        .collect();
-    let largest = candidates.iter_mut().max_by_key(|(_, client)| client.buffers.largest_message());
-    if let Some((bytes, client)) = largest {
-        *bytes = bytes.saturating_sub(client.buffers.largest_message());
-    }
-    candidates.sort_by_key(|(bytes, _)| std::cmp::Reverse(*bytes));
-    let mut sum: u64 = candidates.iter().map(|(bytes, _)| *bytes).sum();
-    for (bytes, client) in &candidates {
-        if sum > limit && *bytes > 0 && !client.has_flag(mark::NO_EVICT) {
-            close(stats, client, *bytes);
-            sum -= bytes;
-        }
-    }
-    clients.tolerated_bytes.store(total.saturating_sub(sum), Ordering::Relaxed);
-    clients.recheck_bytes.store(total + limit / RECHECK_DIVISOR, Ordering::Relaxed);
 }
 
 /// Disconnects a client that has exceeded the soft output buffer limit for too long. Catches idle

@@ -8,7 +8,7 @@ use std::any::Any;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::os::fd::{BorrowedFd, OwnedFd, RawFd};
+use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd, RawFd};
 use std::sync::atomic::{
     AtomicBool, AtomicI32, AtomicI64, AtomicU8, AtomicU16, AtomicU32, AtomicU64, AtomicUsize,
     Ordering,
@@ -18,6 +18,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use arc_swap::ArcSwapOption;
 use parking_lot::{Mutex, RwLock};
 use rustix::event::{PollFd, PollFlags, Timespec};
+use rustix::net::{Shutdown, shutdown};
 use slotward_config::{BufferLimit, Settings};
 use slotward_topology::{EndpointType, Viewpoint};
 use slotward_types::{Millis, UnixMillis};
@@ -25,7 +26,7 @@ use slotward_types::{Millis, UnixMillis};
 use crate::platform::clock;
 use crate::platform::stream::Peer;
 use crate::services::acl::Account;
-use crate::services::client_buffers::ClientBuffers;
+use crate::services::client_buffers::{Buffer, ClientBuffers};
 use crate::services::stats::{Counter, Stats};
 
 /// Connection flags visible to other threads; bits of [`Client::flags`].
@@ -136,6 +137,8 @@ pub(crate) struct Client {
     /// mistake.
     socket: Mutex<Option<RawFd>>,
     killed: AtomicBool,
+    /// Killed by [`Client::evict`].
+    evicted: AtomicBool,
     /// See [`mark`].
     pub(crate) flags: AtomicU32,
     /// The selected database.
@@ -243,6 +246,16 @@ impl Client {
         !self.has_flag(mark::PROXY_LINK)
     }
 
+    /// Whether `maxmemory-clients` counts this client.
+    pub(crate) fn is_evictable(&self) -> bool {
+        self.has_output_limit() && !self.is_killed() && matches!(self.kind(), "normal" | "pubsub")
+    }
+
+    /// The size of the client's transaction, and of its largest request or reply.
+    pub(crate) fn largest_message(&self) -> u64 {
+        self.queued_bytes.load(Ordering::Relaxed) + self.buffers.largest_message()
+    }
+
     /// Whether pending output exceeds the hard limit, or has exceeded the soft limit for too long.
     pub(crate) fn exceeds_output_limit(&self, limit: &BufferLimit) -> bool {
         if !self.has_output_limit() {
@@ -282,6 +295,7 @@ impl Client {
             connected_at: now,
             socket: Mutex::new(socket),
             killed: AtomicBool::new(false),
+            evicted: AtomicBool::new(false),
             flags: AtomicU32::new(0),
             db: AtomicU16::new(0),
             protocol: AtomicU8::new(2),
@@ -380,6 +394,18 @@ impl Client {
         events.is_some_and(|count| count > 0)
     }
 
+    /// The bytes in the socket that the client's machine has not accepted yet. This shrinks while a
+    /// slow client reads, long before the socket is reported as writable again.
+    pub(crate) fn unsent_bytes(&self) -> u64 {
+        let bytes = self.with_socket(|socket| {
+            let mut bytes: libc::c_int = 0;
+            // SAFETY: the descriptor is open, and `TIOCOUTQ` writes one `int`.
+            let status = unsafe { libc::ioctl(socket.as_raw_fd(), libc::TIOCOUTQ, &raw mut bytes) };
+            u64::try_from(bytes).ok().filter(|_| status == 0)
+        });
+        bytes.unwrap_or(0)
+    }
+
     fn with_socket<T>(&self, action: impl FnOnce(BorrowedFd<'_>) -> Option<T>) -> Option<T> {
         let socket = self.socket.lock();
         // SAFETY: the descriptor is open while stored in `self.socket`, whose lock is held.
@@ -471,6 +497,33 @@ impl Client {
                 tracing::debug!(client = self.id, "the killed client had already disconnected");
             }
         }
+    }
+
+    /// Like [`Client::kill`], but lets the client's task tell it why, if it reads its replies.
+    pub(crate) fn evict(&self) {
+        self.evicted.store(true, Ordering::Relaxed);
+        self.killed.store(true, Ordering::Release);
+        // A request that is arriving wakes the task anyway. Its sender would get a connection reset
+        // instead of the reason if the node stopped reading now.
+        let is_sending = self.buffers.get(Buffer::Input) > 0
+            && self.buffers.get(Buffer::Output) == 0
+            && !self.has_flag(mark::BLOCKED);
+        if !is_sending {
+            self.wake_evicted();
+        }
+    }
+
+    /// Ends whatever the task of an evicted client waits for. Call periodically until it is gone.
+    pub(crate) fn wake_evicted(&self) {
+        if self.unsent_bytes() > 0 {
+            return self.kill();
+        }
+        self.with_socket(|socket| shutdown(socket, Shutdown::Read).ok());
+    }
+
+    /// Whether [`Client::evict`] has been called.
+    pub(crate) fn is_evicted(&self) -> bool {
+        self.is_killed() && self.evicted.load(Ordering::Relaxed)
     }
 
     /// Records the input buffer's unprocessed bytes and spare capacity.
@@ -587,9 +640,6 @@ pub(crate) struct Clients {
     next_id: AtomicU64,
     /// Running total of client memory.
     pub(crate) memory: AtomicU64,
-    /// Buffers that the default limit allows in addition: the largest request or reply, and those
-    /// of clients that are being closed.
-    pub(crate) tolerated_bytes: AtomicU64,
     /// The total of all buffers at which to look for clients to evict again.
     pub(crate) recheck_bytes: AtomicU64,
     /// Held during client eviction.

@@ -12,6 +12,7 @@ use slotward_types::{NodeId, UnixMillis};
 use crate::platform::clock;
 use crate::services::clients::{Client, mark};
 use crate::services::pubsub::PubSub;
+use crate::services::pubsub::message::Body;
 
 /// The duration announced for a handover, and how long writers are redirected after it.
 pub(crate) const GRACE_SECONDS: i64 = 15;
@@ -59,7 +60,7 @@ pub(crate) struct MaintenanceContext {
 impl Notification {
     /// The message without its first byte, or `None` if the client must not get it. Call once
     /// per delivery.
-    pub(crate) fn render(&self, client: &Client, protocol: Protocol) -> Option<Arc<[u8]>> {
+    pub(crate) fn render(&self, client: &Client, protocol: Protocol) -> Option<Body> {
         let is_wanted = protocol == Protocol::Resp3 && client.has_flag(mark::MAINTENANCE);
         let was_started = client.has_flag(mark::IN_MAINTENANCE);
         client.set_flag(mark::IN_MAINTENANCE, is_wanted && !self.is_end);
@@ -94,7 +95,7 @@ impl Notification {
                 reply.bulk(SHARD_IDS);
             }
         }
-        Some(reply.as_bytes()[1..].into())
+        Some(reply.into())
     }
 
     /// Writes `[source, destination, slots]` per owner. After a cancelled move, both are this node.

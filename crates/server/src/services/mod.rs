@@ -6,6 +6,7 @@ pub(crate) mod cached_sockets;
 pub(crate) mod client_buffers;
 pub(crate) mod client_eviction;
 pub(crate) mod clients;
+pub(crate) mod default_client_limit;
 pub(crate) mod defrag;
 pub(crate) mod disk_health;
 pub(crate) mod eviction;

@@ -2,12 +2,11 @@
 //!
 //! Each line is rendered once and queued to the monitors' workers, like a pub/sub message.
 
-use std::sync::Arc;
-
 use parking_lot::RwLock;
 
 use crate::platform::clock;
 use crate::services::clients::{Client, mark};
+use crate::services::pubsub::message::Body;
 use crate::services::pubsub::{Delivery, PubSub};
 
 /// The monitoring clients: their IDs and workers.
@@ -46,9 +45,9 @@ impl Monitors {
         if monitors.is_empty() {
             return false;
         }
-        let body: Arc<[u8]> = format_line(clock::unix_micros(), origin, args).into();
+        let body = Body::from(format_line(clock::unix_micros(), origin, args));
         for (client, worker) in monitors.iter() {
-            let delivery = Delivery::MonitorLine { client: *client, body: Arc::clone(&body) };
+            let delivery = Delivery::MonitorLine { client: *client, body: body.clone() };
             pubsub.push_queue(usize::from(*worker)).put(delivery);
         }
         true

@@ -24,8 +24,6 @@ use crate::services::maintenance::Notification;
 
 /// Memory overhead of a queued message, excluding its shared body.
 const OVERHEAD_BYTES: usize = size_of::<QueuedMessage>();
-/// A body's reference counts, and the rounding of its allocation.
-const BODY_OVERHEAD_BYTES: usize = 32;
 
 struct QueuedMessage {
     head: u8,
@@ -49,8 +47,7 @@ struct Queue {
 impl Queue {
     /// Publishes the queue's size.
     fn publish(&self, client: &Client) {
-        let unused = (self.messages.capacity() - self.messages.len()) * OVERHEAD_BYTES;
-        let allocated = self.bytes + unused + self.messages.len() * BODY_OVERHEAD_BYTES;
+        let allocated = self.messages.capacity() * OVERHEAD_BYTES;
         client.mailbox_bytes.store(self.bytes as u64, Ordering::Relaxed);
         client.buffers.set(Buffer::Pushes, allocated as u64);
     }
@@ -197,7 +194,7 @@ impl Mailbox {
             return;
         }
         let mut queue = self.queue.borrow_mut();
-        let message = QueuedMessage { head, body: Arc::clone(body) };
+        let message = QueuedMessage { head, body: body.clone() };
         queue.bytes += message.len() + OVERHEAD_BYTES;
         queue.messages.push_back(message);
         queue.publish(&self.client);
@@ -245,7 +242,7 @@ impl Mailbox {
         self.waker.wake_by_ref();
     }
 
-    /// Copies queued messages in order until `out` has at least `bytes_max`. They stay queued until
+    /// Copies queued messages in order until `out` has `bytes_max`. They stay queued until
     /// [`Mailbox::advance`].
     pub(crate) fn copy_to(&self, out: &mut Vec<u8>, bytes_max: usize) {
         let queue = self.queue.borrow();
@@ -254,7 +251,8 @@ impl Mailbox {
             if skip == 0 {
                 out.push(message.head);
             }
-            out.extend_from_slice(&message.body[skip.saturating_sub(1)..]);
+            let rest = &message.body[skip.saturating_sub(1)..];
+            out.extend_from_slice(&rest[..rest.len().min(bytes_max.saturating_sub(out.len()))]);
             skip = 0;
             if out.len() >= bytes_max {
                 break;
@@ -311,7 +309,7 @@ mod tests {
     }
 
     fn body(text: &str) -> Body {
-        text.as_bytes().into()
+        text.as_bytes().to_vec().into()
     }
 
     #[test]

@@ -3,12 +3,48 @@
 //! RESP2 and RESP3 messages differ only in the first byte, so a message is rendered once, without
 //! that byte.
 
-use std::sync::Arc;
+use std::ops::Deref;
+use std::sync::{Arc, OnceLock};
 
 use slotward_resp::{Protocol, Reply};
 
-/// A message without its first byte.
-pub(crate) type Body = Arc<[u8]>;
+use crate::services::client_buffers::SharedBuffer;
+
+/// A body's reference counts and fields, and the rounding of its allocations.
+const BODY_OVERHEAD_BYTES: usize = 64;
+
+/// A message without its first byte. Its clones count as one message in the memory of clients.
+#[derive(Debug, Clone)]
+pub(crate) struct Body(Arc<CountedBytes>);
+
+#[derive(Debug)]
+struct CountedBytes {
+    bytes: Vec<u8>,
+    _memory: SharedBuffer,
+}
+
+impl From<Vec<u8>> for Body {
+    fn from(bytes: Vec<u8>) -> Body {
+        let memory = SharedBuffer::new(bytes.capacity() + BODY_OVERHEAD_BYTES);
+        Body(Arc::new(CountedBytes { bytes, _memory: memory }))
+    }
+}
+
+impl From<Reply> for Body {
+    fn from(reply: Reply) -> Body {
+        let mut bytes = reply.into_buffer();
+        bytes.remove(0);
+        bytes.into()
+    }
+}
+
+impl Deref for Body {
+    type Target = [u8];
+
+    fn deref(&self) -> &[u8] {
+        &self.0.bytes
+    }
+}
 
 /// The first byte of a message in this protocol.
 pub(crate) const fn head(protocol: Protocol) -> u8 {
@@ -87,8 +123,36 @@ pub(crate) fn shard_channel_moved(channel: &[u8], remaining: usize) -> Body {
 /// The channel on which RESP2 clients receive invalidations.
 pub(crate) const INVALIDATE_CHANNEL: &[u8] = b"__redis__:invalidate";
 
+/// Invalidated keys, rendered once per protocol for all recipients.
+#[derive(Debug)]
+pub(crate) struct Invalidation {
+    /// `None` invalidates all keys.
+    keys: Option<Box<[Box<[u8]>]>>,
+    resp2: OnceLock<Body>,
+    resp3: OnceLock<Body>,
+}
+
+impl Invalidation {
+    pub(crate) fn new(keys: Option<Box<[Box<[u8]>]>>) -> Arc<Invalidation> {
+        Arc::new(Invalidation { keys, resp2: OnceLock::new(), resp3: OnceLock::new() })
+    }
+
+    /// The approximate size of the message.
+    pub(super) fn bytes(&self) -> usize {
+        self.keys.iter().flatten().map(|key| key.len() + 16).sum()
+    }
+
+    pub(super) fn body(&self, protocol: Protocol) -> &Body {
+        let body = match protocol {
+            Protocol::Resp2 => &self.resp2,
+            Protocol::Resp3 => &self.resp3,
+        };
+        body.get_or_init(|| invalidation(protocol, self.keys.as_deref()))
+    }
+}
+
 /// Renders an invalidation message; `None` invalidates all keys.
-pub(crate) fn invalidation(protocol: Protocol, keys: Option<&[Box<[u8]>]>) -> Body {
+fn invalidation(protocol: Protocol, keys: Option<&[Box<[u8]>]>) -> Body {
     let len = keys.map_or(0, |keys| keys.iter().map(|key| key.len() + 16).sum());
     let mut reply = Reply::new(Vec::with_capacity(len + 64), protocol);
     match protocol {
@@ -109,7 +173,7 @@ pub(crate) fn invalidation(protocol: Protocol, keys: Option<&[Box<[u8]>]>) -> Bo
             keys.iter().for_each(|key| reply.bulk(key));
         }
     }
-    reply.as_bytes()[1..].into()
+    reply.into()
 }
 
 /// Renders the notice that the tracking redirect target has disconnected.
@@ -124,7 +188,7 @@ pub(crate) fn redirect_broken(client: u64) -> Body {
 fn render(len: usize, write: impl FnOnce(&mut Reply)) -> Body {
     let mut reply = Reply::new(Vec::with_capacity(len + 96), Protocol::Resp2);
     write(&mut reply);
-    reply.as_bytes()[1..].into()
+    reply.into()
 }
 
 #[cfg(test)]

@@ -31,8 +31,8 @@ use smallvec::SmallVec;
 pub(crate) use events::classes;
 pub(crate) use links::Links;
 pub(crate) use mailbox::Mailbox;
-pub(crate) use message::Scope;
-pub(crate) use push_queue::{Delivery, Keys, LocalSubscribers, PushQueue, Receiver};
+pub(crate) use message::{Invalidation, Scope};
+pub(crate) use push_queue::{Delivery, LocalSubscribers, PushQueue, Receiver};
 
 /// Announces every topology change with its version and highest epoch. Clients fetch the topology
 /// itself with `CLUSTER SLOTS` or `CLUSTER SHARDS`.
@@ -173,7 +173,7 @@ impl PubSub {
         let body = message::message(pattern, scope, channel, text);
         for (worker, _) in &by_worker.0 {
             let name = Arc::clone(name);
-            let body = Arc::clone(&body);
+            let body = body.clone();
             self.push_queues[usize::from(*worker)].put(Delivery::Message { scope, name, body });
         }
         by_worker.total()

@@ -15,7 +15,7 @@ use slotward_resp::Protocol;
 use tokio::sync::Notify;
 
 use super::mailbox::Mailbox;
-use super::message::{Body, Scope, invalidation, redirect_broken};
+use super::message::{Body, Invalidation, Scope, redirect_broken};
 use crate::services::clients::{Client, mark};
 use crate::services::maintenance::Notification;
 
@@ -23,9 +23,6 @@ use crate::services::maintenance::Notification;
 const CONGESTED_BYTES: u64 = 32 << 20;
 /// Queue capacity kept after a burst.
 const RETAINED_DELIVERIES: usize = 4096;
-
-/// Invalidated keys, shared by all recipients; `None` means all keys.
-pub(crate) type Keys = Option<Arc<[Box<[u8]>]>>;
 
 /// An item for the connections of one worker.
 #[derive(Debug, Clone)]
@@ -46,7 +43,7 @@ pub(crate) enum Delivery {
         /// Whether the client is a redirect target.
         redirected: bool,
         /// The invalidated keys.
-        keys: Keys,
+        keys: Arc<Invalidation>,
     },
     /// Notifies a client that its redirect target has disconnected.
     RedirectBroken {
@@ -72,9 +69,7 @@ impl Delivery {
     fn bytes(&self) -> u64 {
         let content = match self {
             Delivery::Message { body, .. } | Delivery::MonitorLine { body, .. } => body.len(),
-            Delivery::Invalidated { keys, .. } => {
-                keys.iter().flat_map(|keys| keys.iter()).map(|key| key.len() + 16).sum()
-            }
+            Delivery::Invalidated { keys, .. } => keys.bytes(),
             Delivery::RedirectBroken { .. } | Delivery::Maintenance(_) | Delivery::SlotsChanged => {
                 0
             }
@@ -218,7 +213,7 @@ impl LocalSubscribers {
                 let can_receive = protocol == Protocol::Resp3
                     || (*redirected && mailbox.client().has_flag(mark::SUBSCRIBED));
                 if can_receive {
-                    mailbox.put(&invalidation(protocol, keys.as_deref()), limit);
+                    mailbox.put(keys.body(protocol), limit);
                 }
                 1
             }

@@ -24,7 +24,7 @@ use slotward_keyspace::{Keyspace, Listener};
 use slotward_types::Slot;
 
 use crate::services::clients::{Client, Clients, mark};
-use crate::services::pubsub::{Delivery, Keys, PubSub};
+use crate::services::pubsub::{Delivery, Invalidation, PubSub};
 use table::{Readers, Table};
 
 /// A connection's tracking state.
@@ -236,7 +236,7 @@ impl Tracking {
     fn flush_pending(&self) {
         let pending = PENDING.take();
         for (key, readers, actor) in pending.keys {
-            let keys: Keys = Some(Arc::new([key]));
+            let keys = Invalidation::new(Some(Box::new([key])));
             for client in readers.iter().filter_map(|reader| self.connections.get(*reader)) {
                 // A client that switched to `BCAST` must not be notified twice.
                 let skip = client.has_flag(mark::BROADCAST)
@@ -250,7 +250,10 @@ impl Tracking {
             self.broadcast_prefix(prefix, keys);
         }
         if pending.all_keys {
-            self.connections.all().iter().for_each(|client| self.send_invalidation(client, None));
+            let all = Invalidation::new(None);
+            for client in self.connections.all() {
+                self.send_invalidation(&client, all.clone());
+            }
         }
         for slot in pending.slots {
             self.table.close_if_empty(slot, || self.keyspace.listen(slot, false));
@@ -258,22 +261,25 @@ impl Tracking {
     }
 
     fn broadcast_prefix(&self, prefix: &[u8], keys: &BTreeMap<Box<[u8]>, u64>) {
-        let all: Keys = Some(keys.keys().cloned().collect());
+        let all = Invalidation::new(Some(keys.keys().cloned().collect()));
         let clients = self.prefixes.read().get(prefix).cloned().unwrap_or_default();
         for client in clients.into_iter().filter_map(|client| self.connections.get(client)) {
-            let mut to_send = all.clone();
-            if client.has_flag(mark::NO_LOOP) && keys.values().any(|actor| *actor == client.id) {
-                let others = keys.iter().filter(|(_, actor)| **actor != client.id);
-                to_send = Some(others.map(|(key, _)| key.clone()).collect());
+            let skips_own =
+                client.has_flag(mark::NO_LOOP) && keys.values().any(|actor| *actor == client.id);
+            if !skips_own {
+                self.send_invalidation(&client, all.clone());
+                continue;
             }
-            if to_send.as_ref().is_some_and(|keys| !keys.is_empty()) {
-                self.send_invalidation(&client, to_send);
+            let others = keys.iter().filter(|(_, actor)| **actor != client.id);
+            let others: Box<[_]> = others.map(|(key, _)| key.clone()).collect();
+            if !others.is_empty() {
+                self.send_invalidation(&client, Invalidation::new(Some(others)));
             }
         }
     }
 
     /// Sends an invalidation to a client or its redirect target.
-    fn send_invalidation(&self, client: &Arc<Client>, keys: Keys) {
+    fn send_invalidation(&self, client: &Arc<Client>, keys: Arc<Invalidation>) {
         if !client.has_flag(mark::TRACKING) {
             return;
         }
