@@ -223,6 +223,17 @@ tests:
           - {labels: '{alertname="SlotwardDiskFails",instance="node2"}', value: 1}
           - {labels: '{alertname="SlotwardDiskFails",instance="node3"}', value: 1}
 
+  - name: a key file is overwritten
+    interval: 15s
+    input_series:
+      - {series: 'slotward_encryption_key_file_ok{instance="node1"}', values: '1x4 0x30'}
+      - {series: 'slotward_encryption_key_file_ok{instance="node2"}', values: '1x4 0 1x30'}
+    promql_expr_test:
+      - expr: 'count by (alertname, instance) (ALERTS{alertstate="firing"})'
+        eval_time: 4m
+        exp_samples:
+          - {labels: '{alertname="SlotwardKeyFileUnusable",instance="node1"}', value: 1}
+
   - name: backups have stopped
     interval: 1h
     input_series:

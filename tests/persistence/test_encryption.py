@@ -97,8 +97,9 @@ def test_a_node_is_encrypted_rotated_and_decrypted_under_writes(start_node, keys
     node.command += keys.options
     for line in (new_key(), new_key(), PLAINTEXT):
         (old,) = keys.lines
-        keys.write(line)
-        assert "still needs" in rekey(node, status=1)
+        if line == PLAINTEXT:
+            keys.write(line)
+            assert "still needs" in rekey(node, status=1)
         keys.write(line, old)
         with writer(node, acknowledged):
             rekey(node)
@@ -259,6 +260,60 @@ def test_embedded_sentinels_are_converted_with_their_nodes(start_node, keys):
     eventually(lambda: diagnosed(first) == [[second.address]], "the doctor to name the member")
     assert "2 of 2 members" in rekey(first)
     assert any(path.match("raft/log-*") for path in assert_encrypted([first, second], HASH))
+
+
+def test_a_lost_key_file_is_noticed_and_replaced(request, keys, monkeypatch):
+    monkeypatch.setenv(VARIABLE, str(keys.path))
+    group = request.getfixturevalue("plain_group")
+    members = group.nodes + group.sentinels
+    node = group.wait_settled()
+    node.call("SET", MARKER, 1)
+    node.call("SAVE")
+
+    def all_report(cause):
+        return all(cause in str(member.info("encryption")["encryption_key_file_error"]) for member in members)
+
+    keys.path.unlink()
+    eventually(lambda: all_report("No such file"), "all members to miss the file")
+    keys.write(new_key())
+    eventually(lambda: all_report("lacks key"), "all members to miss the key")
+    assert sorted(*diagnosed(node)) == sorted(member.address for member in members)
+    assert all("could not start again" in member.log for member in members)
+    rekey(node)
+    assert not diagnosed(node)
+    assert not any("encryption_key1" in member.info("encryption") for member in members)
+    for member in members:
+        member.kill()
+    for member in reversed(members):
+        member.start()
+    eventually(lambda: node.call("GET", MARKER) == "1", "the data")
+
+
+def test_a_node_without_a_key_joins_only_if_plaintext_is_allowed(start_node, keys):
+    cluster = ("--cluster-enabled", "yes")
+    member, plain = start_node(*cluster, *keys.options), start_node(*cluster)
+    assert "does not encrypt" in run("cluster", "create", member.address, plain.address, "--masters", 1, status=1)
+    run("cluster", "create", member.address, "--masters", 1)
+    add = ("cluster", "add", plain.address, "--cluster", member.address)
+    assert "does not encrypt" in run(*add, status=1)
+    for node, other in ((member, plain), (plain, member)):
+        with pytest.raises(redis.ResponseError, match="does not encrypt"):
+            node.call("CLUSTER", "MEET", harness.HOST, other.port)
+    keys.write(*keys.lines, PLAINTEXT)
+    rekey(member)
+    assert "Warning" in run(*add)
+    assert diagnosed(member) == [[plain.address]]
+    eventually(lambda: "a replica does not encrypt" in member.log, "the master's warning")
+
+
+def test_a_region_without_a_key_gets_no_data(folder, keys):
+    with two_regions(folder, follow=False) as (east, west):
+        keys.write(*keys.lines, PLAINTEXT)
+        east.run("rekey", "--set-key-file", keys.path)
+        keys.keep_first()
+        east.run("rekey")
+        assert "does not encrypt" in west.refusal("follow", "--source", east.source)
+        assert "does not encrypt" in west.refusal("join", "--peer", east.source)
 
 
 def test_chained_replicas_and_leftover_files_are_converted(start_node, keys):

@@ -15,6 +15,7 @@ use base64::engine::general_purpose::STANDARD;
 use zeroize::Zeroizing;
 
 use crate::format::random;
+use crate::policy::Policy;
 
 const KEY_BYTES: usize = 32;
 const FILE_BYTES_MAX: usize = 64 << 10;
@@ -120,12 +121,14 @@ impl MasterKey {
 pub struct KeySet {
     /// Never empty. `None` stands for `plaintext`.
     lines: Vec<Option<Arc<MasterKey>>>,
+    /// The number of last lines that are no longer in the key file, but that files still need.
+    retained: usize,
     path: Option<PathBuf>,
 }
 
 impl Default for KeySet {
     fn default() -> KeySet {
-        KeySet { lines: vec![None], path: None }
+        KeySet { lines: vec![None], retained: 0, path: None }
     }
 }
 
@@ -135,7 +138,7 @@ impl KeySet {
     /// # Errors
     /// If the system has no source of randomness.
     pub fn generate() -> io::Result<KeySet> {
-        Ok(KeySet { lines: vec![Some(Arc::new(MasterKey::generate()?))], path: None })
+        Ok(KeySet { lines: vec![Some(Arc::new(MasterKey::generate()?))], retained: 0, path: None })
     }
 
     /// Parses the content of the key file at `path`. Skips empty lines and `#` comments.
@@ -169,7 +172,7 @@ impl KeySet {
         if lines.is_empty() {
             return Err(unusable(path, "it holds no key. `slotward keygen` creates one"));
         }
-        Ok(KeySet { lines, path: Some(path.to_owned()) })
+        Ok(KeySet { lines, retained: 0, path: Some(path.to_owned()) })
     }
 
     /// Reads a key file, which may be a pipe.
@@ -197,17 +200,46 @@ impl KeySet {
             return Ok(KeySet::default());
         }
         let path = data_dir.join(setting);
-        // Opening a pipe would block the server.
-        if !fs::metadata(&path).map_err(|error| unusable(&path, error))?.is_file() {
-            return Err(unusable(&path, "it is not a regular file"));
-        }
         if let (Ok(file), Ok(dir)) = (path.canonicalize(), data_dir.canonicalize())
             && file.starts_with(&dir)
         {
             let cause = format!("it must be outside the data directory {}", dir.display());
             return Err(unusable(&path, cause));
         }
-        KeySet::load(&path)
+        KeySet::load_regular(&path)
+    }
+
+    /// Like [`KeySet::load`], but refuses a pipe, which would block the server.
+    pub(crate) fn load_regular(path: &Path) -> Result<KeySet, KeyError> {
+        if !fs::metadata(path).map_err(|error| unusable(path, error))?.is_file() {
+            return Err(unusable(path, "it is not a regular file"));
+        }
+        KeySet::load(path)
+    }
+
+    /// Adds the lines of `old` that are needed and missing here.
+    pub(crate) fn retain_from(&mut self, old: &KeySet, is_needed: impl Fn(Protection) -> bool) {
+        for (line, protection) in old.lines.iter().zip(old.listed()) {
+            if is_needed(protection) && !self.lists(protection) {
+                self.lines.push(line.clone());
+                self.retained += 1;
+            }
+        }
+    }
+
+    /// The lines that were read from the key file.
+    pub(crate) fn without_retained(&self) -> KeySet {
+        let lines = self.lines[..self.lines.len() - self.retained].to_vec();
+        KeySet { lines, retained: 0, path: self.path.clone() }
+    }
+
+    pub(crate) fn path(&self) -> Option<&Path> {
+        self.path.as_deref()
+    }
+
+    /// Whether these keys allow plaintext.
+    pub fn policy(&self) -> Policy {
+        Policy::of(self.lines.iter().map(Option::is_none))
     }
 
     /// Also accepts unencrypted files.

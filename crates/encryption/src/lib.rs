@@ -15,17 +15,20 @@ mod files;
 mod format;
 mod keys;
 mod open_file;
+mod policy;
 mod reader;
 mod rekey;
 mod spool;
 mod store;
 #[cfg(test)]
 mod tests;
+mod watch;
 mod writer;
 
 pub use disk::EncryptedDisk;
 pub use ephemeral::EphemeralCipher;
 pub use files::files_in;
 pub use keys::{KeyError, KeyId, KeySet, Protection};
+pub use policy::Policy;
 pub use spool::SpoolFile;
 pub use store::{KeyStore, key_store};

@@ -122,16 +122,17 @@ impl KeyStore {
     }
 
     /// Replaces the keys, and starts to convert `files` and all files written since the start.
-    /// [`KeyStore::info`] reports the progress.
+    /// [`KeyStore::info`] reports the progress. Keys that `keys` lack stay in memory until no file
+    /// needs them, which repairs an overwritten key file.
     ///
     /// # Errors
-    /// If a header cannot be read, or a file needs a key that `keys` lack.
+    /// If a header cannot be read, or a file needs a key and `keys` have none.
     pub fn start_rekey(self: &Arc<Self>, keys: KeySet, files: &[PathBuf]) -> io::Result<()> {
         // An operator may have added or removed files.
         for path in self.known_paths().iter().chain(files) {
             self.inspect(path)?;
         }
-        self.set_keys(keys)?;
+        self.set_keys_for_rekey(keys)?;
         let mut state = self.rekey.lock();
         state.is_requested = true;
         if !state.is_running {
@@ -148,6 +149,7 @@ impl KeyStore {
             state.error = None;
             drop(state);
             let result = self.convert_all();
+            self.drop_retained_keys();
             match &result {
                 Ok(()) => tracing::info!("all files use {}", self.keys().current()),
                 Err(error) => tracing::error!("{error}"),

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, LazyLock, Weak};
+use std::sync::{Arc, LazyLock, OnceLock, Weak};
 
 use parking_lot::{Condvar, Mutex};
 
@@ -25,11 +25,15 @@ pub struct KeyStore {
     state: Mutex<State>,
     unlocked: Condvar,
     pub(crate) rekey: Mutex<RekeyState>,
+    /// Set once the key file is being watched.
+    pub(crate) watcher: OnceLock<()>,
 }
 
 #[derive(Default)]
 struct State {
     keys: Arc<KeySet>,
+    /// What the key file listed when it was last read, or why it could not be read.
+    key_file: Option<Result<Vec<Protection>, String>>,
     /// By canonical path.
     files: BTreeMap<PathBuf, KnownFile>,
     /// The locked paths, and the protection that each holder would give a new file.
@@ -49,6 +53,34 @@ impl State {
     fn uses(&self) -> impl Iterator<Item = (&PathBuf, Protection)> {
         let files = self.files.iter().map(|(path, file)| (path, file.protection));
         files.chain(self.locked.iter().map(|(path, protection)| (path, *protection)))
+    }
+
+    /// `keys`, and the keys in effect that files still need.
+    fn with_needed(&self, mut keys: KeySet) -> KeySet {
+        keys.retain_from(&self.keys, |protection| self.uses().any(|(_, used)| used == protection));
+        keys
+    }
+
+    fn set_keys(&mut self, keys: KeySet) -> Result<(), KeyError> {
+        let is_dropped = |protection| self.keys.lists(protection) && !keys.lists(protection);
+        if let Some((file, protection)) = self.uses().find(|(_, used)| is_dropped(*used)) {
+            return Err(KeyError::InUse { file: file.clone(), protection });
+        }
+        self.key_file = keys.path().map(|_| Ok(keys.without_retained().listed().collect()));
+        self.keys = Arc::new(keys);
+        Ok(())
+    }
+
+    fn key_file_problem(&self) -> Option<String> {
+        let listed = match self.key_file.as_ref()? {
+            Ok(listed) => listed,
+            Err(error) => return Some(error.clone()),
+        };
+        // The next file gets the current key, even if none has it yet.
+        let mut needed = self.uses().map(|(_, used)| used).chain([self.keys.current()]);
+        let missing = needed.find(|used| self.keys.lists(*used) && !listed.contains(used))?;
+        let path = self.keys.path()?.display();
+        Some(format!("the encryption key file {path} lacks {missing}, which is in use"))
     }
 }
 
@@ -74,13 +106,35 @@ impl KeyStore {
     /// # Errors
     /// If a file needs a key that would be dropped. Nothing changes then.
     pub fn set_keys(&self, keys: KeySet) -> Result<(), KeyError> {
+        self.state.lock().set_keys(keys)
+    }
+
+    /// Like [`KeyStore::set_keys`], but keeps the keys that files need, so that they can be
+    /// converted. Decrypting them takes the old key in the file, as a sign that it is intended.
+    pub(crate) fn set_keys_for_rekey(&self, keys: KeySet) -> Result<(), KeyError> {
         let mut state = self.state.lock();
-        let is_dropped = |protection| state.keys.lists(protection) && !keys.lists(protection);
-        if let Some((file, protection)) = state.uses().find(|(_, used)| is_dropped(*used)) {
-            return Err(KeyError::InUse { file: file.clone(), protection });
+        let keys = if keys.has_keys() { state.with_needed(keys) } else { keys };
+        state.set_keys(keys)
+    }
+
+    /// Drops the keys that only [`KeyStore::set_keys_for_rekey`] has kept, unless files need them.
+    pub(crate) fn drop_retained_keys(&self) {
+        let mut state = self.state.lock();
+        state.keys = Arc::new(state.with_needed(state.keys.without_retained()));
+    }
+
+    /// Records the content of the key file, unless `keys` have been replaced since it was read.
+    pub(crate) fn record_key_file(&self, keys: &Arc<KeySet>, read: Result<KeySet, KeyError>) {
+        let listed = read.map(|read| read.listed().collect()).map_err(|error| error.to_string());
+        let mut state = self.state.lock();
+        if Arc::ptr_eq(keys, &state.keys) {
+            state.key_file = Some(listed);
         }
-        state.keys = Arc::new(keys);
-        Ok(())
+    }
+
+    /// Why the process could not start again with its key file.
+    pub(crate) fn key_file_problem(&self) -> Option<String> {
+        self.state.lock().key_file_problem()
     }
 
     /// The fields of `INFO encryption`.
@@ -94,6 +148,7 @@ impl KeyStore {
             *counts.entry(file.protection).or_default() += 1;
         }
         let pending = state.files.values().filter(|file| file.protection != current).count();
+        let key_file_problem = state.key_file_problem();
         let fields = [
             ("enabled", u8::from(current != Protection::Plaintext).to_string()),
             ("key_id", current.id()),
@@ -101,6 +156,8 @@ impl KeyStore {
             ("rekey_in_progress", u8::from(rekey.is_running).to_string()),
             ("rekeyed_bytes", rekey.bytes.to_string()),
             ("last_rekey_error", rekey.error.unwrap_or_default().replace(['\r', '\n'], " ")),
+            ("key_file_ok", u8::from(key_file_problem.is_none()).to_string()),
+            ("key_file_error", key_file_problem.unwrap_or_default().replace(['\r', '\n'], " ")),
         ];
         let fields = fields.map(|(name, value)| (format!("encryption_{name}"), value));
         let keys = counts.into_iter().enumerate().map(|(index, (protection, files))| {

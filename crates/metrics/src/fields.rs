@@ -127,6 +127,7 @@ pub(crate) static FIELDS: &[Field] = &[
     gauge("aof_last_bgrewrite_status", "redis_aof_last_bgrewrite_status", "Whether the last AOF rewrite succeeded."),
     gauge("aof_last_write_status", "redis_aof_last_write_status", "Whether the last AOF write succeeded."),
     gauge("slotward_disk_healthy", "slotward_disk_healthy", "Whether the node's disk works: it is not hung, failing, read-only or full."),
+    gauge("encryption_key_file_ok", "slotward_encryption_key_file_ok", "Whether the encryption key file, if any, still opens all files."),
     gauge("module_fork_in_progress", "redis_module_fork_in_progress", "Whether a module has forked the process."),
     gauge("module_fork_last_cow_size", "redis_module_fork_last_cow_size", "Memory overhead of the last module fork."),
 

@@ -8,7 +8,7 @@ use slotward_types::{Epoch, Incarnation, NodeId, ReplId, ReplOffset};
 
 use crate::history::Resume;
 use crate::payload::Framing;
-use crate::peer::{CAPA_COPY, CAPA_SLOTWARD};
+use crate::peer::{CAPA_COPY, CAPA_SLOTWARD, CAPA_UNENCRYPTED};
 
 /// The identity of a managed shard's member on the replication link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -58,6 +58,8 @@ pub struct HandshakeParams {
     pub is_copy_only: bool,
     /// Announces the port -1. Redis Sentinel ignores that, but lists a replica with port 0 forever.
     pub hides_from_sentinels: bool,
+    /// A node that does not encrypt its files.
+    pub is_unencrypted: bool,
 }
 
 /// The Valkey version we announce. Valkey aborts the sync if the data has hash field TTLs and the
@@ -157,6 +159,9 @@ impl Handshake {
             vec![b"REPLCONF", b"capa", b"eof", b"capa", b"psync2", b"capa", CAPA_SLOTWARD];
         if params.is_copy_only {
             capabilities.extend([b"capa".as_slice(), CAPA_COPY]);
+        }
+        if params.is_unencrypted {
+            capabilities.extend([b"capa".as_slice(), CAPA_UNENCRYPTED]);
         }
         send(ExpectedReply::Any, &capabilities);
         send(ExpectedReply::Any, &[b"REPLCONF", b"version", VALKEY_VERSION]);

@@ -25,6 +25,8 @@ pub struct Peer {
     pub is_slotward: bool,
     /// A copy-only replica, never waited for.
     pub is_copy_only: bool,
+    /// Announced that it does not encrypt its files.
+    pub is_unencrypted: bool,
     /// Requested only the RDB, without the stream.
     pub rdb_only: bool,
     /// The requested RDB contents.
@@ -69,6 +71,8 @@ fn major_version(text: &str) -> u32 {
 pub(crate) const CAPA_COPY: &[u8] = b"slotward-copy";
 /// The capability that tells a Slotward replica from the Valkey version that it announces.
 pub(crate) const CAPA_SLOTWARD: &[u8] = b"slotward";
+/// The capability that marks a node that does not encrypt its files.
+pub(crate) const CAPA_UNENCRYPTED: &[u8] = b"slotward-unencrypted";
 
 /// The outcome of a `REPLCONF` command.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -118,6 +122,7 @@ impl Peer {
                 "capa" if value == "psync2" => self.supports_psync2 = true,
                 "capa" if value.as_bytes() == CAPA_COPY => self.is_copy_only = true,
                 "capa" if value.as_bytes() == CAPA_SLOTWARD => self.is_slotward = true,
+                "capa" if value.as_bytes() == CAPA_UNENCRYPTED => self.is_unencrypted = true,
                 // Ignore unknown capabilities.
                 "capa" => {}
                 "version" => self.supports_valkey_rdb = major_version(&value) >= VALKEY_MAJOR,

@@ -28,12 +28,16 @@ fn keys(settings: &Settings) -> Result<KeySet, KeyError> {
 
 /// Loads the keys, and checks that they fit all files in `dir`.
 pub(crate) fn start(settings: &Settings, dir: &Path) -> io::Result<()> {
-    key_store().start(keys(settings)?, &encrypted_files(dir)?)
+    key_store().start(keys(settings)?, &encrypted_files(dir)?)?;
+    key_store().watch_key_file();
+    Ok(())
 }
 
 /// Reads the key file again.
 pub(crate) fn reload(settings: &Settings) -> Result<(), KeyError> {
-    key_store().set_keys(keys(settings)?)
+    key_store().set_keys(keys(settings)?)?;
+    key_store().watch_key_file();
+    Ok(())
 }
 
 /// Reads the key file again, and starts to convert all files. Blocks on the disk.

@@ -3,6 +3,7 @@
 pub(crate) mod apply;
 mod change;
 pub(crate) mod doctor;
+mod encrypted;
 pub(crate) mod form;
 mod history;
 pub(crate) mod managed;

@@ -82,6 +82,6 @@ impl Progress {
     }
 }
 
-fn line(text: &str) {
+pub(super) fn line(text: &str) {
     let _ = writeln!(std::io::stderr(), "{text}");
 }

@@ -235,6 +235,16 @@ fn sync(call: &mut NodeCall<'_>) -> CommandResult {
 }
 
 fn start_replica_link(call: &mut NodeCall<'_>, request: SyncRequest) {
+    // Not refused: a mixed shard would lose its replicas with the next restart.
+    if let Some(peer) = call.conn.replconf.as_ref().filter(|peer| peer.is_unencrypted)
+        && slotward_encryption::key_store().is_enabled()
+    {
+        tracing::warn!(
+            replica = %call.conn.client.address(),
+            port = peer.listening_port,
+            "a replica does not encrypt its files, but this node does: set encryption-key-file on it"
+        );
+    }
     call.conn.takeover = Some(Box::new(move |detached: Rc<DetachedConnection>| {
         Box::pin(session::serve(detached, request))
     }));

@@ -25,6 +25,7 @@ pub(crate) fn start(settings: &Settings, sentinel_files: SentinelFiles) -> anyho
         files => files?,
     };
     key_store().start(keys(settings)?, &files)?;
+    key_store().watch_key_file();
     // Their readers treat any error as a missing file, and would start the node without its users.
     for path in caches(settings) {
         if let Err(error) = key_store().read(&path)
@@ -41,7 +42,9 @@ pub(crate) fn start(settings: &Settings, sentinel_files: SentinelFiles) -> anyho
 
 /// Reads the key file again. Does not touch the data directory.
 pub(crate) fn reload(settings: &Settings) -> Result<(), KeyError> {
-    key_store().set_keys(keys(settings)?)
+    key_store().set_keys(keys(settings)?)?;
+    key_store().watch_key_file();
+    Ok(())
 }
 
 /// Reads the key file again, and starts to convert all files. Blocks on the disk.

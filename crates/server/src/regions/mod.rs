@@ -12,6 +12,7 @@ mod connection;
 mod copy;
 mod definitions;
 mod dial;
+mod encrypted;
 mod exchange;
 mod follower;
 mod master;

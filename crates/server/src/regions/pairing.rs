@@ -21,7 +21,7 @@ use tokio::time::timeout;
 use super::exchange::ADDRESSES_MAX;
 use super::protocol::{Hello, NodeFacts, Request};
 use super::status::PEER_TIMEOUT;
-use super::{dial, members};
+use super::{dial, encrypted, members};
 use crate::cluster::control::{self, NO_REQUESTER, update_shared_state};
 use crate::cluster::users::admits_members;
 use crate::node::Node;
@@ -293,6 +293,7 @@ pub(crate) async fn follow(
     let sources: Vec<NodeFacts> =
         connection.call(&Request::RegionFacts).await.context("the source is not ready")?;
     own.iter().try_for_each(|own| check_follower(own, &sources, options.replace))?;
+    encrypted::check_peer(node, &options.sources).await?;
     if options.with_users {
         let users: Vec<u8> = connection.call(&Request::Users).await?;
         ensure!(

@@ -59,6 +59,8 @@ pub(super) enum Request {
     AttachV1(PairMembership),
     /// Dedicates the connection of an active region to one purpose. `()`, then its messages.
     Attach(Envelope, Purpose),
+    /// The keys in the node's `INFO encryption`, as a `String`.
+    Encryption,
 }
 
 /// The facts that `follow` checks.

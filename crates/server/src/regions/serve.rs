@@ -161,6 +161,7 @@ async fn handle_requests(
             Request::Users => {
                 connection.reply(&definitions::payload(node, SharedStateKind::Users)).await
             }
+            Request::Encryption => connection.reply(&super::encrypted::info()).await,
             Request::Lag => connection.reply(&replica::master_lag(node)).await,
             Request::Search(mut wanted) => {
                 backfill::search_own_log(node, &mut wanted, &mut async |block| {

@@ -289,6 +289,7 @@ impl Follower {
             requests_failover: handover.is_promoting(),
             is_copy_only: false,
             hides_from_sentinels: false,
+            is_unencrypted: !slotward_encryption::key_store().is_enabled(),
         };
         let mut out = Vec::new();
         let mut handshake = Handshake::begin(params, &mut out);

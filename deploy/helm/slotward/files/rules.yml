@@ -137,6 +137,14 @@ groups:
           summary: "{{ $labels.instance }} cannot write its data to disk."
           description: "docs/operate/monitoring.md#slotwarddiskfails"
 
+      - alert: SlotwardKeyFileUnusable
+        expr: slotward_encryption_key_file_ok == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} could not restart with its encryption key file."
+          description: "docs/operate/monitoring.md#slotwardkeyfileunusable"
+
       - alert: SlotwardBackupOld
         expr: time() - max by (cluster) (slotward_backup_last_success_timestamp_seconds) > 129600
         labels: {severity: warning}

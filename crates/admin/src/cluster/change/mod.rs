@@ -350,6 +350,9 @@ pub(crate) fn add(access: &Access, options: &Add) -> anyhow::Result<()> {
     let mut lines = access.nodes()?;
     let node = node.address();
     require_region_port(access, access.connect_any()?.0, &node)?;
+    let members = lines.iter().filter(|line| !line.has_flag("fail"));
+    let members: Vec<String> = members.map(|line| line.address.clone()).collect();
+    super::encrypted::check_new_nodes(access, &members, std::slice::from_ref(&node))?;
     let mut first_steps = Vec::new();
     let mut old_master = None;
     if let Some(old) = previous_node_id(access, &lines, &node)? {

@@ -136,6 +136,7 @@ const FAULTS: &[(&str, Level, Plant)] = &[
     ("disk-unhealthy", Level::Serious, |it| set(it, 1, "slotward_disk_status", "hung")),
     ("encryption", Level::Warning, |it| set(it, 1, "encryption_enabled", 1)),
     ("encryption", Level::Warning, |it| set(it, 1, "encryption_pending_files", 2)),
+    ("encryption", Level::Serious, |it| set(it, 1, "encryption_key_file_ok", 0)),
     ("encryption", Level::Warning, |it| {
         all(it, |it, index| set(it, index, "encryption_enabled", 1));
         it.ports.sentinels.push(("s1:1".to_owned(), healthy_diagnostics(None)));

@@ -8,6 +8,7 @@ use slotward_types::Slot;
 
 use super::{FormationSpec, NodeAddress, wait_until};
 use crate::client::{Client, ClientError};
+use crate::cluster::encrypted;
 use crate::cluster::recover::guard;
 
 /// Startup time allowed for nodes launched together with this command before their shard counts as
@@ -43,12 +44,22 @@ impl FormationSpec<'_> {
             return Ok(());
         }
         guard::refuse_lost_shard(&access)?;
+        self.refuse_unencrypted()?;
         let mut outcome = Ok(());
         wait_until(Instant::now() + TOPOLOGY_GRACE, || {
             outcome = self.refuse_stranded_keys();
             outcome.is_ok()
         });
         outcome
+    }
+
+    /// A node that has peers already is not new, so a mixed cluster can still be started again.
+    fn refuse_unencrypted(&self) -> anyhow::Result<()> {
+        let all: Vec<String> = self.nodes.iter().map(NodeAddress::address).collect();
+        let is_alone = |node: &&NodeAddress| self.view(node).is_ok_and(|lines| lines.len() == 1);
+        let new: Vec<String> =
+            self.nodes.iter().filter(is_alone).map(NodeAddress::address).collect();
+        encrypted::check_new_nodes(self.access, &all, &new)
     }
 
     /// A node deletes or hides the keys of slots that it does not own, and a replica those that its master lacks.

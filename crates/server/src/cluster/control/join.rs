@@ -153,6 +153,7 @@ pub(crate) async fn meet(
     cport: Option<u16>,
 ) -> Result<String, String> {
     let control = node.cluster.control.get().ok_or(NODE_STOPPING)?;
+    super::encrypted::check_meet(node, &host, port).await?;
     let change = ClusterChange::Meet { host: host.clone(), port, cport };
     // This fails if the sentinels cannot reach each other. Fall back to the full handshake.
     if !control.is_local()

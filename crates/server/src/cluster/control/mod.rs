@@ -14,6 +14,7 @@ mod consent;
 mod demotion;
 mod directory;
 mod emptied;
+mod encrypted;
 mod join;
 mod local;
 mod orders;

@@ -14,7 +14,7 @@ use super::{HEARTBEAT_INTERVAL, exchange, preflight};
 use crate::cluster::control::NO_REQUESTER;
 use crate::node::Node;
 use crate::regions::protocol::{Hello, NodeFacts, Request};
-use crate::regions::{dial, members, pairing};
+use crate::regions::{dial, encrypted, members, pairing};
 
 /// How long `leave` waits for a sign that writes are acknowledged.
 const ACKNOWLEDGEMENT_TIMEOUT: Duration = Duration::from_secs(12);
@@ -165,6 +165,7 @@ pub(crate) async fn join(
         .map_err(preflight::explain)
         .context("the other region is not ready")?;
     own.iter().try_for_each(|own| preflight::check_match(own, &others, replace))?;
+    encrypted::check_peer(node, &peers).await?;
 
     let mut first = group.for_joining(describe(pairing::random_id(), &own))?;
     let contact = first.member_mut(group.id).context("the other region's reply is invalid")?;

@@ -74,7 +74,14 @@ pub(super) fn encryption(facts: &Facts) -> Vec<RuleHit> {
         matching(&|it| it.number("encryption_pending_files") > 0),
         "Run slotward cluster rekey, and keep all lines of the key file until it has finished.",
     );
-    unencrypted.into_iter().chain(unfinished).collect()
+    let locked_out = hit_if_any(
+        Level::Serious,
+        "the encryption key file is unreadable or lacks a key in use, so a restart would fail",
+        matching(&|it| it.text("encryption_key_file_ok") == "0"),
+        "Keep these members running. Restore the key file, or put a new key in it and run slotward \
+         cluster rekey. INFO encryption has the cause.",
+    );
+    locked_out.into_iter().chain(unencrypted).chain(unfinished).collect()
 }
 
 pub(super) fn tier(facts: &Facts) -> Vec<RuleHit> {
