@@ -55,3 +55,14 @@ def test_unread_replies_are_not_copies(start_node):
     eventually(lambda: node.call("DBSIZE") == 0, "the pipeline to run")
     assert used(node) < before + 2 * MIB
     assert all(client.read() == value for _ in range(60))
+
+
+def test_one_indexed_document_does_not_evict_the_cache(start_node):
+    node = start_node("--maxmemory", "32mb", "--maxmemory-policy", "allkeys-lru")
+    node.call("FT.CREATE", "i", "PREFIX", 1, "doc:", "SCHEMA", "text", "TEXT")
+    node.call("MSET", "a", 1, "b", 2)
+    node.call("HSET", "doc:distinct", "text", " ".join(f"word{number}" for number in range(300_000)))
+    node.call("HSET", "doc:repeated", "text", "word1 " * 100_000)
+    assert node.call("FT.SEARCH", "i", "word1", "NOCONTENT") == [1, "doc:repeated"]
+    assert "that 'maxmemory' allows" in str(node.call("FT.INFO", "i")).replace("\\", "")
+    assert node.call("DBSIZE") == 4

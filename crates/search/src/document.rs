@@ -27,6 +27,11 @@ pub trait Document {
 
     /// Reads a hash field or JSON path.
     fn read(&self, source: &[u8]) -> Content<'_>;
+
+    /// The memory that the document's terms may take in an index, if that is limited.
+    fn index_bytes_max(&self) -> Option<usize> {
+        None
+    }
 }
 
 /// The content of a hash field or JSON path.

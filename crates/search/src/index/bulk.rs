@@ -44,7 +44,10 @@ impl Index {
                 for (output, (raw, (_, document))) in
                     analysed.iter_mut().zip(raws.iter().zip(documents))
                 {
-                    *output = index.validate(raw, *document).ok().map(|validated| {
+                    let validated = index.validate(raw, *document).ok();
+                    let validated =
+                        validated.filter(|it| index.check_budget(it, *document).is_ok());
+                    *output = validated.map(|validated| {
                         let analysis = index.analyse(&validated);
                         (validated, analysis)
                     });

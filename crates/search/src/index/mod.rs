@@ -1,5 +1,6 @@
 //! The search index and its write path.
 
+mod budget;
 mod bulk;
 mod content;
 mod filter;
@@ -201,7 +202,15 @@ impl Index {
         document: &impl Document,
     ) -> Result<DocId, SearchError> {
         let raw = self.raw(document);
-        let validated = self.validate(&raw, document).map_err(|(field, error)| {
+        let validated = self.validate(&raw, document).and_then(|validated| {
+            // Unchanged text keeps the memory that it has.
+            let is_indexed = |id| self.documents.has_fingerprint(id, validated.fingerprint);
+            if !existing_id.is_some_and(is_indexed) {
+                self.check_budget(&validated, document)?;
+            }
+            Ok(validated)
+        });
+        let validated = validated.map_err(|(field, error)| {
             self.failures.record(document.key(), &error);
             self.fields[field].failures.record(document.key(), &error);
             existing_id.into_iter().for_each(|existing_id| self.remove(existing_id));

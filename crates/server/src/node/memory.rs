@@ -219,7 +219,7 @@ impl Node {
         self.measure_memory();
         self.memory.reset_target();
         self.memory_target(maxmemory);
-        self.search.set_maxmemory(maxmemory);
+        self.search.set_maxmemory(maxmemory, self.live.load().eviction_policy.is_some());
         self.replication.set_retention(self.live.load().retention());
         self.housekeeping.defrag.wakeup.notify();
     }

@@ -75,6 +75,10 @@ impl Document for DocumentCopy {
             Ok(Content::List(items)) => Content::List(items.iter().map(borrow_item).collect()),
         }
     }
+
+    fn index_bytes_max(&self) -> Option<usize> {
+        super::memory::document_bytes_max()
+    }
 }
 
 fn borrow_item<'a>(item: &'a Item<'static>) -> Item<'a> {

@@ -31,6 +31,22 @@ const AVERAGED_KEYS: u64 = 32;
 /// IDs defragmented per acquisition of an index's lock.
 const DEFRAG_IDS_PER_STEP: u32 = 128;
 
+/// In a full cache, one document's terms may displace this fraction of it, and at least this much.
+const DOCUMENT_SHARE_DIVISOR: u64 = 16;
+const DOCUMENT_BYTES_MIN: u64 = 1 << 20;
+
+/// `maxmemory` if the node evicts keys; otherwise 0.
+static CACHE_BYTES: AtomicU64 = AtomicU64::new(0);
+
+/// The index memory that one document may take. Its terms can need 30 times its size, for which a
+/// cache would evict all other keys.
+pub(super) fn document_bytes_max() -> Option<usize> {
+    let limit = CACHE_BYTES.load(Ordering::Relaxed);
+    let free = limit.saturating_sub(memory::allocated());
+    let bytes = free.max(limit / DOCUMENT_SHARE_DIVISOR).max(DOCUMENT_BYTES_MIN);
+    (limit > 0).then_some(bytes as usize)
+}
+
 /// Estimates of the memory that the indexes are about to allocate or free.
 #[derive(Debug, Default)]
 pub(super) struct IndexMemory {
@@ -79,8 +95,9 @@ impl IndexMemory {
 
 impl Search {
     /// Sets the memory limit; 0 for none.
-    pub(crate) fn set_maxmemory(&self, bytes: u64) {
+    pub(crate) fn set_maxmemory(&self, bytes: u64, evicts: bool) {
         self.memory.maxmemory.store(bytes, Ordering::Relaxed);
+        CACHE_BYTES.store(if evicts { bytes } else { 0 }, Ordering::Relaxed);
     }
 
     #[inline]
