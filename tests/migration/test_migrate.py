@@ -117,7 +117,7 @@ def test_an_empty_restart_is_repaired_at_the_target_and_not_copied_from_the_sour
         wait_equal(*pair)
         node.kill()
         node.start()
-    assert running.process.wait(30) == 1 and "lacks 2 of 2 sampled keys" in running.log
+    assert running.process.wait(30) == 1 and "lacks 2 of 2 keys" in running.log
     assert pair[1].call("DBSIZE") == 2
 
 
@@ -136,6 +136,40 @@ def test_a_master_with_other_keys_stops_the_migration(pair, start_node, migratio
     running.signal(signal.SIGCONT)
     assert running.process.wait(30) == 1 and "lacks 2 of 2" in running.log
     assert target.call("MGET", "a", "b") == ["1", "2"]
+
+
+@pytest.mark.parametrize("write, message", [
+    ("SET late 1", "lacks 1 of 5001 keys"), ("SET key:7 new", "lacks 1 of 5000 keys"),
+    ("ACL SETUSER app", "lacks 1 of its users"),
+])
+def test_a_small_loss_is_copied_only_on_request(pair, migration, write, message):
+    source, target = pair
+    run(source, "DEBUG POPULATE 5000; SAVE; " + write)
+    running, digest = migration(*pair).follow(), source.call("DEBUG", "DIGEST")
+    source.kill()
+    source.start()
+    assert running.process.wait(30) == 1 and message in running.log
+    assert target.call("DEBUG", "DIGEST") == digest
+    running.run("--accept-source-loss", "--cutover")
+    wait_equal(*pair)
+
+
+@pytest.mark.parametrize("product", ["slotward", "redis"])
+def test_the_write_block_outlasts_a_restart(pair, start_redis, migration, tmp_path, product):
+    source = pair[0]
+    if product == "redis":
+        (source := start_redis("--repl-diskless-sync-delay", 0)).kill()
+        (tmp_path / "redis.conf").touch()
+        source.command.insert(1, str(tmp_path / "redis.conf"))
+        source.start()
+    assert "Warning" not in migration(source, pair[1]).run("--cutover")
+    source.kill()
+    source.start()
+    assert Connection(source.port).call("SET", "late", 1).startswith(b"NOREPLICAS")
+    if product == "slotward":
+        source.call("CONFIG", "SET", "min-replicas-to-write", 0)
+        source.kill()
+        assert source.start().call("SET", "late", 1)
 
 
 def test_repeating_a_command_with_replace_does_not_delete_the_only_copy(pair, migration):
@@ -183,7 +217,9 @@ def test_a_restarted_target_gets_its_indexes_again(pair, migration):
 
 
 @pytest.mark.parametrize("side, message", [(0, "became writable"), (1, "has restarted. Keep the source")])
-def test_a_restart_during_the_hook_is_reported(pair, migration, side, message):
+def test_a_restart_during_the_hook_is_reported(pair, start_redis, migration, side, message):
+    # Without a configuration file, Redis forgets the write block.
+    pair = start_redis("--repl-diskless-sync-delay", 0), pair[1]
     run(pair[0], "SET a 1")
     running = migration(*pair, "--cutover", "--max-pause-ms", 20000,
                         "--on-cutover", "timeout 60 sh -c 'until [ -e go ]; do sleep 0.1; done'").start(wait=False)
@@ -204,7 +240,7 @@ def test_an_empty_restart_of_the_source_during_a_cutover_stops_the_migration(pai
     pair[0].start()
     assert request.process.wait(30) == 1
     eventually(lambda: not running.alive() or pair[1].call("DBSIZE") < 2, "the end")
-    assert pair[1].call("DBSIZE") == 2 and "lacks 2 of 2 sampled keys" in running.log
+    assert pair[1].call("DBSIZE") == 2 and "lacks 2 of 2 keys" in running.log
 
 
 @pytest.mark.parametrize("lines, options, error", [

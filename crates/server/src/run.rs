@@ -197,6 +197,7 @@ fn enter_data_dir(
         config.adopt_shared();
         release_marker::restore_released(config).map_err(anyhow::Error::msg)?;
     }
+    settings::write_block::load(config).map_err(anyhow::Error::msg)?;
     Ok((sentinel_group, secrets))
 }
 

@@ -31,6 +31,13 @@ impl Catalog {
         )
     }
 
+    /// The number of these definitions that `other` lacks, or has in another form.
+    pub(super) fn count_missing_in(&self, other: &Catalog) -> usize {
+        self.libraries.difference(&other.libraries).count()
+            + self.users.iter().filter(|user| !other.users.contains(user)).count()
+            + self.indexes.iter().filter(|index| !other.indexes.contains(index)).count()
+    }
+
     pub(super) fn summary(&self) -> String {
         let indexes = self.indexes.iter().filter(|words| words[0] == b"FT.CREATE").count();
         format!(

@@ -65,6 +65,12 @@ impl Changes {
         self.queue.len() + self.log.len()
     }
 
+    /// Whether the target may lack a change of this key that a stream has reported.
+    pub(super) fn is_pending(&self, key: &Key) -> bool {
+        self.queued.contains(key)
+            || self.tracked.contains(key) && self.log.iter().any(|logged| logged.key == *key)
+    }
+
     /// How long the oldest queued key has waited.
     pub(super) fn age(&self) -> Duration {
         self.queue.front().map_or(Duration::ZERO, |(_, since)| since.elapsed())

@@ -8,9 +8,9 @@ use slotward_types::slot_of;
 use super::copier::Copier;
 use super::deployment::Deployment;
 use crate::backup::state::strings;
+use crate::stop;
 
 const SCAN_COUNT: &str = "1000";
-const SAMPLE_KEYS: usize = 1000;
 
 /// One database of one master.
 struct Scan {
@@ -90,31 +90,28 @@ impl Comparison {
     }
 }
 
-/// Samples the target's keys in `slots`. Returns how many the source lacks, and the sample's size.
-pub(super) fn sample_target(
+/// Calls `visit` with each page of the target's keys in `slots`, and their database.
+pub(super) fn scan_target(
     copier: &mut Copier,
     slots: &[(u16, u16)],
-) -> anyhow::Result<(usize, usize)> {
-    let mut missing = 0;
-    let mut sampled = 0;
+    mut visit: impl FnMut(&mut Copier, u16, Vec<Vec<u8>>) -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
     for mut scan in Comparison::new(copier).scans.into_iter().filter(|scan| !scan.is_source) {
-        let limit = sampled + SAMPLE_KEYS;
         loop {
+            stop::check()?;
             let (cursor, mut names) = scan.page(&mut copier.target)?;
             names.retain(|name| {
                 let slot = slot_of(name).get();
                 slots.iter().any(|(first, last)| (*first..=*last).contains(&slot))
             });
-            sampled += names.len();
-            let keys = copier.source.chunks(scan.db, names)?;
-            missing += keys.iter().flatten().filter(|key| key.bytes == 0).count();
-            if cursor == "0" || sampled >= limit {
+            visit(copier, scan.db, names)?;
+            if cursor == "0" {
                 break;
             }
             scan.cursor = cursor;
         }
     }
-    Ok((missing, sampled))
+    Ok(())
 }
 
 impl Scan {

@@ -85,6 +85,11 @@ impl Copier {
         self.changes.lock().len() + self.deferred.len()
     }
 
+    /// Whether a reported change of this key has yet to reach the target.
+    pub(super) fn is_pending(&self, key: &Key) -> bool {
+        self.changes.lock().is_pending(key) || self.deferred.contains(key)
+    }
+
     pub(super) fn forget_baselines(&mut self) {
         self.baselines.clear();
         self.changes.lock().tracked.clear();

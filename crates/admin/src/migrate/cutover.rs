@@ -325,6 +325,11 @@ impl Migration<'_> {
             false => "Cutover complete: the target has every write, and the source refuses new ones.",
             true => "Cutover without a verified fence: both sides were equal, but the source may still accept writes, which the target would lack.",
         });
+        if !self.scans() {
+            for failure in self.copier.source.save_fence(&done.nodes) {
+                self.report(&format!("Warning: a restart makes a node of the source writable again, so keep it stopped then: CONFIG REWRITE has failed: {failure}"));
+            }
+        }
         let hook = options
             .on_cutover
             .as_ref()

@@ -12,6 +12,12 @@ pub(super) const MAX_LAG: &str = "min-replicas-max-lag";
 /// [`MAX_LAG`] was zero.
 pub(super) const FENCE: u64 = 1_000_000;
 
+/// Whether the node with this `INFO` keeps a fence in its data directory by itself.
+fn stores_fence(info: &str) -> bool {
+    let Some(version) = field(info, "slotward_version") else { return false };
+    version.split('.').filter_map(|part| part.parse::<u32>().ok()).ge([0, 5])
+}
+
 impl Deployment {
     /// The masters, then the reachable replicas, which may become masters.
     pub(super) fn nodes(&mut self) -> Vec<String> {
@@ -62,6 +68,23 @@ impl Deployment {
             "{} became writable, as after a restart. It refuses writes again, but may have some that the target lacks",
             writable.join(", ")
         )
+    }
+
+    /// Makes the current state of the fence outlast a restart. Returns the nodes where that fails,
+    /// with the reasons.
+    pub(super) fn save_fence(&mut self, nodes: &[String]) -> Vec<String> {
+        let mut failures = Vec::new();
+        for node in nodes {
+            let saved = self.with_client(node, |client| {
+                let info = client.text(&["INFO", "server"])?;
+                if !stores_fence(&info) {
+                    client.call(&["CONFIG", "REWRITE"])?;
+                }
+                Ok(())
+            });
+            failures.extend(saved.err().map(|error| format!("{error:#}")));
+        }
+        failures
     }
 
     /// Tries every node, and returns the first error.

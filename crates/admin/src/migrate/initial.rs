@@ -53,10 +53,10 @@ impl Migration<'_> {
             report("The check has passed. Nothing was changed (--dry-run).");
             return Ok(());
         }
-        if !fenced.is_empty() {
-            warn(
-                "min-replicas-to-write was reset on the target. If a failover has saved it to a configuration file, run CONFIG REWRITE there",
-            );
+        for failure in self.copier.target.save_fence(&fenced) {
+            warn(&format!(
+                "min-replicas-to-write was reset on the target, but not in its configuration file: {failure}"
+            ));
         }
         report("The check has passed. Copying the snapshots.");
         let loaded = self.with_retries(|this| this.load(&dataset, &mut definitions));

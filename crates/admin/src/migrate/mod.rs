@@ -80,6 +80,9 @@ pub(crate) struct Options {
     cutover_options: CutoverOptions,
     #[command(flatten)]
     target: TargetOptions,
+    /// Resume although the source has lost data in a restart or failover; the target then loses it too
+    #[arg(long)]
+    accept_source_loss: bool,
     /// Do not copy the users
     #[arg(long)]
     skip_users: bool,

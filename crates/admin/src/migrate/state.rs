@@ -15,6 +15,7 @@ use slotward_encryption::key_store;
 use slotward_replication::Resume;
 use slotward_types::ReplOffset;
 
+use super::catalog::Catalog;
 use super::cutover::CutoverOptions;
 use super::follow::Migration;
 use super::method::Method;
@@ -60,7 +61,8 @@ impl Migration<'_> {
             return Ok(false);
         }
         let overlap = |old: &[String], new: Vec<String>| new.iter().any(|id| old.contains(id));
-        let is_same_source = overlap(&checkpoint.source_ids, self.copier.source.ids());
+        let is_same_source = self.options.accept_source_loss
+            || overlap(&checkpoint.source_ids, self.copier.source.ids());
         let is_same_target = overlap(&checkpoint.target_ids, self.copier.target.ids());
         if !is_same_source {
             self.ensure_replace_is_new(checkpoint.replaces, "the source has been restarted")?;
@@ -87,14 +89,19 @@ impl Migration<'_> {
             "the target has been emptied since the earlier run, perhaps by another migration, and resuming would undo its writes. To start again, remove {}",
             self.scratch.path().display()
         );
-        self.known_masters = checkpoint.source_masters;
+        self.catalog = self.load_file(CATALOG)?.unwrap_or_default();
+        self.copier.source.method = self.options.method.unwrap_or(checkpoint.method);
+        if !self.options.accept_source_loss {
+            self.known_masters = checkpoint.source_masters;
+        }
         if let Some(loss) = self.find_source_loss()? {
             self.ensure_replace_is_new(checkpoint.replaces, &loss)?;
             report(&format!("The earlier run cannot be resumed: {loss}."));
             self.accept_source_masters();
+            self.catalog = Catalog::default();
+            self.copier.source.method = Method::default();
             return Ok(false);
         }
-        self.catalog = self.load_file(CATALOG)?.unwrap_or_default();
         let positions = checkpoint.positions.into_iter();
         self.positions = positions
             .filter_map(|(id, offset, db)| {
@@ -102,7 +109,6 @@ impl Migration<'_> {
             })
             .collect();
         report("Resuming the earlier run.");
-        self.copier.source.method = self.options.method.unwrap_or(checkpoint.method);
         if checkpoint.is_fencing && checkpoint.method == Method::Scan {
             report("Its cutover was not completed. Your fence may still be in place.");
             self.is_fencing = self.scans();

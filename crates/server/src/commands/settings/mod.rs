@@ -6,6 +6,7 @@
 
 pub(crate) mod external;
 pub(crate) mod shared;
+pub(crate) mod write_block;
 
 use std::fs;
 use std::rc::Rc;
@@ -40,6 +41,14 @@ const EFFECTS: &[Effect] = &[
         "loglevel",
         |old, new| (old.loglevel, old.log_format) != (new.loglevel, new.log_format),
         set_log,
+    ),
+    (
+        "min-replicas-to-write",
+        |old, new| write_block::of(old) != write_block::of(new),
+        |_, new| {
+            write_block::store(new);
+            Ok(())
+        },
     ),
     (
         "jemalloc-bg-thread",
