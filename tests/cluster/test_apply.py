@@ -124,8 +124,19 @@ def test_a_scale_in_that_exceeds_maxmemory_is_refused(two_nodes):
     first, second = two_nodes
     second.call("SET", "a", "x" * (30 << 20))
     first.call("CONFIG", "SET", "maxmemory", "20mb")
-    assert "its maxmemory is 20 MiB" in run(*command([first], "--masters", 1), status=1)
+    apply = command([first], "--masters", 1)
+    assert "its maxmemory is 20 MiB" in run(*apply, "--allow-eviction", status=1)
+    first.call("CONFIG", "SET", "maxmemory-policy", "allkeys-lru")
+    where = ("--cluster", first.address)
+    reshard = ("cluster", "reshard", "--to", first.address, *where, "--ranges")
+    for words in (apply, [*apply, "--dry-run"], ["cluster", "remove", second.address, *where], [*reshard, 15495],
+                  ["cluster", "rebalance", "--weight", f"{second.address}=0", *where]):
+        assert "--allow-eviction" in run(*words, status=1)
     assert [shard["slots_count"] for shard in report(first)["shards"]] == [8192, 8192]
+    # These slots lack the large key.
+    run(*reshard, "8192-8300")
+    assert first.info("stats")["evicted_keys"] == 0
+    run(*apply, "--allow-eviction")
 
 
 def test_a_group_shrinks_and_replaces_a_lost_directory(plain_group):

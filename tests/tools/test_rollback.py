@@ -84,3 +84,18 @@ def test_a_replay_restores_stream_entries_once_and_rewinds_no_group(lost_writes)
     assert node.call("GET", "count") == "1"
     rollback(node, "--replay", name, "--again", "--match", "count", "--match", "quiet")
     assert (node.call("GET", "count"), node.call("XLEN", "quiet"), node.call("XLEN", "orders")) == ("2", 1, 6)
+
+
+def test_a_replay_that_does_not_fit_sends_nothing(start_node, tmp_path):
+    node = start_node("--enable-debug-command", "yes", "--maxmemory-policy", "allkeys-lru")
+    node.call("DEBUG", "POPULATE", 100, "k", 100_000)
+    node.call("SAVE")
+    keys, commands = (node.folder / "dump.rdb").rename(tmp_path / "lost.rdb"), tmp_path / "lost.aof"
+    commands.write_bytes(b"*3\r\n$3\r\nSET\r\n$1\r\na\r\n$7000000\r\n" + b"x" * 7_000_000 + b"\r\n")
+    node.call("CONFIG", "SET", "maxmemory", "16mb")
+    assert "100 already exist" in rollback(node, "--replay", keys)
+    assert "nothing was sent" in rollback(node, "--replay", commands, status=1)
+    node.call("FLUSHALL", "SYNC")
+    node.call("CONFIG", "SET", "maxmemory", "8mb")
+    assert "--allow-eviction" in rollback(node, "--replay", keys, status=1) and node.call("DBSIZE") == 0
+    assert "evicted meanwhile" in rollback(node, "--replay", keys, "--allow-eviction")

@@ -71,7 +71,36 @@ def test_failures_report_the_line_and_what_was_imported(start_node, tmp_path):
     error = tool(node, "import", "-", input=strings(900, "x" * 9000), status=1)[1]
     assert f"Imported {node.call('DBSIZE')} keys" in error and "OOM" in error
     node.call("CONFIG", "SET", "maxmemory-policy", "allkeys-lru")
-    assert "evicted" in tool(node, "import", "-", input=strings(900, "x" * 9000))[1]
+    assert "evicted" in tool(node, "import", "-", "--allow-eviction", input=strings(900, "x" * 9000))[1]
+
+
+def test_an_import_that_does_not_fit_evicts_nothing(start_node, tmp_path):
+    node, path = start_node("--maxmemory", "12mb", "--maxmemory-policy", "allkeys-lru"), tmp_path / "keys.jsonl"
+    node.call("SET", "mine", 1)
+    path.write_text(strings(2000, "x" * 9000))
+    error = tool(node, "import", path, status=1)[1]
+    assert "nothing was imported" in error and "--allow-eviction" in error and node.call("DBSIZE") == 1
+    path.write_text(strings(700, "x" * 9000))
+    tool(node, "import", path)
+    # Keys that exist need no memory.
+    assert "Kept 700 keys" in tool(node, "import", path)[1]
+    assert "Imported 700 keys" in tool(node, "import", path, "--replace")[1]
+    assert "--allow-eviction" in tool(node, "import", "-", input=strings(2000, "x" * 9000), status=1)[1]
+    assert node.info("stats")["evicted_keys"] == 0
+
+
+@pytest.mark.parametrize("product", ["slotward", "redis"])
+def test_an_export_evicts_nothing_for_a_large_value(start_node, start_redis, product):
+    node = (start_node if product == "slotward" else start_redis)()
+    node.call("RPUSH", "large", *["x" * 4000] * 2000)
+    limit = node.info("memory")["used_memory_dataset"] + 4 * 2**20
+    eventually(lambda: node.info("memory")["used_memory"] < limit, "the request to be freed")
+    node.call("CONFIG", "SET", "maxmemory", limit, "maxmemory-policy", "allkeys-lru")
+    if product == "slotward":
+        assert names(tool(node, "export")[0]) == {"large"}
+    else:
+        assert "--allow-eviction" in tool(node, "export", status=1)[1]
+    assert node.call("DBSIZE") == 1
 
 
 def test_omissions_are_reported(start_node):

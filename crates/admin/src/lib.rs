@@ -32,6 +32,7 @@ use clap::Args;
 use access::Access;
 pub use check::ReplayAof;
 pub use cluster::apply::{DesiredState, Outcome, Sharding};
+pub use cluster::capacity::DoesNotFit;
 pub use cluster::managed::{ManagedCluster, ShardSummary, Snapshot};
 use profile::Target;
 

@@ -39,10 +39,10 @@ impl Events {
         }
         let stored = || text(&resource["status"]["message"]).to_owned();
         let last = self.last_message.get_or_insert_with(stored);
-        if (status.is_change || !status.reason.is_busy()) && *last != status.message {
+        let is_refused = matches!(status.reason, Reason::InvalidSpec | Reason::InsufficientMemory);
+        if (status.is_change || is_refused || !status.reason.is_busy()) && *last != status.message {
             last.clone_from(&status.message);
-            let is_invalid = status.reason == Reason::InvalidSpec;
-            let kind = if is_invalid { EventType::Warning } else { EventType::Normal };
+            let kind = if is_refused { EventType::Warning } else { EventType::Normal };
             let phase = json!(status.reason.phase());
             record(recorder, resource, kind, text(&phase), &status.message).await?;
         }

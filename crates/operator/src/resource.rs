@@ -33,6 +33,8 @@ pub(crate) struct Spec {
     masters: usize,
     replicas: usize,
     rebalance: bool,
+    #[serde(default)]
+    allow_eviction: bool,
     pub(crate) maxmemory_percent: u64,
     #[serde(flatten)]
     nodes: Pods,
@@ -324,6 +326,7 @@ impl Cluster {
             },
             before_scale_in,
             keep_slots: !self.spec.rebalance,
+            allow_eviction: self.spec.allow_eviction,
             // Any keys on a retained volume are from this cluster.
             discard_stale_keys: true,
         }

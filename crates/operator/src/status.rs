@@ -31,6 +31,7 @@ pub(crate) enum Reason {
     #[default]
     ReconcileFailed,
     InvalidSpec,
+    InsufficientMemory,
     PodsNotReady,
     MembersNotReady,
     Scaling,
@@ -56,7 +57,7 @@ impl Reason {
             Reason::ReconcileFailed | Reason::PodsNotReady | Reason::MembersNotReady => {
                 Phase::Reconciling
             }
-            Reason::Scaling | Reason::Hibernating => Phase::Scaling,
+            Reason::Scaling | Reason::InsufficientMemory | Reason::Hibernating => Phase::Scaling,
             Reason::Adopting
             | Reason::UpdatingPods
             | Reason::UpdatingVolumes

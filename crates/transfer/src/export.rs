@@ -5,9 +5,11 @@ use std::collections::VecDeque;
 use serde::Serialize;
 use slotward_resp::info::fields;
 use slotward_resp::{ErrorCode, KnownError, Value};
+use slotward_types::slot_of;
 
 use crate::encode::encode;
 use crate::import::evicted_keys;
+use crate::memory::NodeMemory;
 use crate::record::{Content, Expiry, Record};
 use crate::router::{Router, checked, key_command};
 use crate::scan::{Scan, Selection};
@@ -15,6 +17,8 @@ use crate::{Error, read};
 
 /// Memory usage of the values read by one pipeline.
 const CHUNK_BYTES: usize = 1 << 20;
+/// The same for a nearly full cache, which evicts keys for the buffers that a pipeline makes it keep.
+const FULL_CACHE_CHUNK_BYTES: usize = 16 << 10;
 /// Assumed if the user may not run `MEMORY USAGE`.
 const UNKNOWN_VALUE_BYTES: usize = CHUNK_BYTES / 16;
 
@@ -39,6 +43,9 @@ pub struct Exporter {
     rule_lines: String,
     evicted_at_start: u64,
     counts: ExportCounts,
+    chunk_bytes: usize,
+    /// Whether a large value is refused if its master would evict keys for the reply.
+    guards_caches: bool,
 }
 
 struct QueuedKey {
@@ -54,7 +61,14 @@ impl Exporter {
     /// If some keys cannot be scanned.
     pub async fn start(mut router: Router, selection: Selection) -> Result<Exporter, Error> {
         let scan = Scan::start(&mut router, selection).await?;
+        let is_full =
+            |master: &NodeMemory| master.evicts() && master.check(4 * CHUNK_BYTES as u64).is_err();
+        let has_full_cache = router.memories().await?.iter().any(is_full);
+        // Reads must not make every key look recently used. A server or user may lack this command.
+        router.broadcast(&[b"CLIENT", b"NO-TOUCH", b"ON"]).await?;
         Ok(Exporter {
+            chunk_bytes: if has_full_cache { FULL_CACHE_CHUNK_BYTES } else { CHUNK_BYTES },
+            guards_caches: false,
             evicted_at_start: evicted_keys(&mut router).await?.iter().sum(),
             router,
             scan,
@@ -62,6 +76,16 @@ impl Exporter {
             rule_lines: String::new(),
             counts: ExportCounts::default(),
         })
+    }
+
+    /// Makes the export stop with [`Error::NoRoom`] before a master would evict keys for a large reply.
+    ///
+    /// # Errors
+    /// If a master is unreachable.
+    pub async fn forbid_eviction(&mut self) -> Result<(), Error> {
+        self.guards_caches =
+            self.router.memories().await?.iter().any(NodeMemory::evicts_for_replies);
+        Ok(())
     }
 
     /// The progress so far.
@@ -133,6 +157,10 @@ impl Exporter {
             if bytes > self.router.endpoint.value_bytes_max {
                 return Err(Error::TooLarge(key));
             }
+            if self.guards_caches && bytes > CHUNK_BYTES {
+                let master = self.router.master_of(slot_of(&key).get())?.clone();
+                self.router.memory(&master).await?.check(bytes as u64)?;
+            }
             if type_name != "none" {
                 self.queue.push_back(QueuedKey { key, type_name, bytes });
             }
@@ -144,7 +172,7 @@ impl Exporter {
         let mut keys = Vec::new();
         let mut requests = Vec::new();
         let mut bytes = 0;
-        while bytes < CHUNK_BYTES
+        while bytes < self.chunk_bytes
             && let Some(queued) = self.queue.pop_front()
         {
             requests.push(read::request(&queued.type_name, &queued.key));

@@ -1,7 +1,7 @@
 //! Writes records in pipelines. `RESTORE` checks for an existing key and stores a whole collection
 //! with its TTL in one atomic step, which ordinary commands cannot do in a pipeline.
 
-use std::collections::HashSet;
+use std::collections::HashMap;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use serde::Serialize;
@@ -13,6 +13,8 @@ use slotward_types::UnixMillis;
 
 use crate::Error;
 use crate::decode::decode;
+use crate::demand::Demand;
+use crate::memory::NodeMemory;
 use crate::record::{Content, Expiry, Record, Rule};
 use crate::router::{Router, key_command, lookup};
 
@@ -39,6 +41,14 @@ impl Line {
     /// Whether the line holds a key, rather than a compaction rule.
     pub fn is_key(&self) -> bool {
         !matches!(self.record.content, Content::Rule(_))
+    }
+
+    /// A low estimate of the memory that the line's key needs. One that has expired needs none.
+    pub fn memory_bytes(&self) -> u64 {
+        match self.record.expiry {
+            Some(Expiry::AtMs(at)) if at <= unix_now().0 => 0,
+            _ => self.record.memory_bytes(),
+        }
     }
 }
 
@@ -71,6 +81,10 @@ pub struct Importer {
     /// A larger argument would make the server close the connection.
     argument_bytes_max: usize,
     evicted_at_start: u64,
+    /// Whether a batch that a master would evict keys for is refused.
+    guards_caches: bool,
+    /// The lines given to [`Importer::plan`].
+    planned: Demand,
     batch: Batch,
     counts: ImportCounts,
 }
@@ -79,7 +93,8 @@ pub struct Importer {
 struct Batch {
     requests: Vec<Request>,
     line_numbers: Vec<u64>,
-    keys: HashSet<Vec<u8>>,
+    /// With their estimated memory.
+    keys: HashMap<Vec<u8>, u64>,
     bytes: usize,
 }
 
@@ -102,6 +117,8 @@ impl Importer {
             evicted_at_start: evicted_keys(&mut router).await?.iter().sum(),
             router,
             replace,
+            guards_caches: false,
+            planned: Demand::default(),
             batch: Batch::default(),
             counts: ImportCounts::default(),
         })
@@ -112,14 +129,48 @@ impl Importer {
         self.counts
     }
 
+    /// Makes the import stop with [`Error::NoRoom`] before a master would evict keys for it.
+    ///
+    /// # Errors
+    /// If a master is unreachable.
+    pub async fn forbid_eviction(&mut self) -> Result<(), Error> {
+        self.guards_caches = self.router.memories().await?.iter().any(NodeMemory::evicts);
+        Ok(())
+    }
+
+    /// Whether every master has room for all of these bytes, so that they need no [plan](Importer::plan).
+    ///
+    /// # Errors
+    /// If a master is unreachable.
+    pub async fn fits_anywhere(&mut self, bytes: u64) -> Result<bool, Error> {
+        Ok(self.router.memories().await?.iter().all(|master| master.check(bytes).is_ok()))
+    }
+
+    /// Counts a line for [`Importer::check_plan`], and writes nothing.
+    ///
+    /// # Errors
+    /// If a master is unreachable.
+    pub async fn plan(&mut self, line: Line) -> Result<(), Error> {
+        let bytes = line.memory_bytes();
+        self.planned.add(&mut self.router, (line.record.key, bytes), self.replace).await
+    }
+
+    /// Checks that the planned lines fit.
+    ///
+    /// # Errors
+    /// [`Error::NoRoom`] if they do not.
+    pub async fn check_plan(&mut self) -> Result<(), Error> {
+        std::mem::take(&mut self.planned).check(&mut self.router, self.replace).await
+    }
+
     /// Queues a line.
     ///
     /// # Errors
     /// If this or an earlier line is rejected, or a connection breaks.
     pub async fn push(&mut self, Line { number, record }: Line) -> Result<(), Error> {
+        let memory_bytes = record.memory_bytes();
         let Record { key, expiry, content } = record;
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        let now = UnixMillis(now.as_millis() as i64);
+        let now = unix_now();
         let has_passed = |at: i64| at <= now.0;
         let has_no_members = match &content {
             Content::Plain(PlainValue::Hash(fields)) => {
@@ -142,7 +193,7 @@ impl Importer {
         };
         let is_too_large = value.len().max(key.len()) > self.argument_bytes_max;
         // Redirects could reorder two writes of one key.
-        if is_too_large || self.batch.keys.contains(&key) {
+        if is_too_large || self.batch.keys.contains_key(&key) {
             self.flush().await?;
         }
         if is_too_large {
@@ -157,7 +208,7 @@ impl Importer {
         self.batch.bytes += request.size();
         self.batch.requests.push(request);
         self.batch.line_numbers.push(number);
-        self.batch.keys.insert(key);
+        self.batch.keys.insert(key, memory_bytes);
         if self.batch.bytes >= BATCH_BYTES || self.batch.requests.len() >= BATCH_LINES {
             self.flush().await?;
         }
@@ -178,7 +229,14 @@ impl Importer {
 
     /// Does not reconnect: a master that has failed may have lost acknowledged writes too.
     async fn flush(&mut self) -> Result<(), Error> {
-        let Batch { requests, line_numbers, .. } = std::mem::take(&mut self.batch);
+        let Batch { requests, line_numbers, keys, .. } = std::mem::take(&mut self.batch);
+        if self.guards_caches && !self.fits_anywhere(keys.values().sum()).await? {
+            let mut demand = Demand::default();
+            for key in keys {
+                demand.add(&mut self.router, key, self.replace).await?;
+            }
+            demand.check(&mut self.router, self.replace).await?;
+        }
         self.counts.unconfirmed += requests.len() as u64;
         let replies = self.router.run(&requests).await?;
         let mut outcome = Ok(());
@@ -227,6 +285,11 @@ impl Importer {
         }
         Ok(())
     }
+}
+
+fn unix_now() -> UnixMillis {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    UnixMillis(now.as_millis() as i64)
 }
 
 fn set(key: &[u8], value: &[u8], expiry: Option<Expiry>, replace: bool) -> Request {

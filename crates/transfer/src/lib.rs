@@ -7,10 +7,12 @@
 //! imported by one command, so it is complete or untouched. Every omitted key is counted.
 
 mod decode;
+mod demand;
 mod discovery;
 mod encode;
 mod export;
 mod import;
+mod memory;
 mod read;
 mod record;
 mod router;
@@ -19,6 +21,7 @@ mod scan;
 pub use discovery::{Master, probe_masters};
 pub use export::{ExportCounts, Exporter};
 pub use import::{ImportCounts, Importer, Line};
+pub use memory::{KEY_OVERHEAD_BYTES, NoRoom, NodeMemory, parse_slot_stats};
 pub use router::{Endpoint, Router};
 pub use scan::Selection;
 
@@ -37,6 +40,9 @@ pub enum Error {
     /// A value exceeds [`Endpoint::value_bytes_max`].
     #[error("the value of the key \"{}\" is too large", .0.escape_ascii())]
     TooLarge(Vec<u8>),
+    /// The transfer would exceed a master's `maxmemory`.
+    #[error(transparent)]
+    NoRoom(#[from] NoRoom),
     /// The deployment's state does not allow a complete transfer.
     #[error("{0}")]
     Unavailable(String),

@@ -30,6 +30,31 @@ pub(crate) enum Content {
     Rule(Rule),
 }
 
+impl Record {
+    /// A low estimate of the key's memory.
+    pub(crate) fn memory_bytes(&self) -> u64 {
+        /// The least that an element of a collection takes besides its text.
+        const ELEMENT_BYTES: usize = 2;
+        let value = match &self.content {
+            Content::Rule(_) => return 0,
+            Content::String(bytes)
+            | Content::Plain(PlainValue::Json(bytes))
+            | Content::Dump { payload: bytes, .. } => bytes.len(),
+            Content::Plain(PlainValue::List(items) | PlainValue::Set(items)) => {
+                items.iter().map(|item| item.len() + ELEMENT_BYTES).sum()
+            }
+            Content::Plain(PlainValue::SortedSet(pairs)) => {
+                pairs.iter().map(|(name, _)| name.len() + 2 * ELEMENT_BYTES).sum()
+            }
+            Content::Plain(PlainValue::Hash(fields)) => fields
+                .iter()
+                .map(|(name, text, _)| name.len() + text.len() + 2 * ELEMENT_BYTES)
+                .sum(),
+        };
+        (self.key.len() + value) as u64 + crate::KEY_OVERHEAD_BYTES
+    }
+}
+
 /// A compaction rule of a time series, which `DUMP` omits.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Rule {

@@ -14,6 +14,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::Error;
 use crate::discovery::{Layout, discover};
+use crate::memory::NodeMemory;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for one pipeline, which may carry the largest value.
@@ -107,6 +108,24 @@ impl Router {
             replies.push(self.call(&address, words).await?);
         }
         Ok(replies)
+    }
+
+    /// A node's memory, which counts as unlimited if the user may not run `INFO`.
+    pub(crate) async fn memory(&mut self, address: &str) -> Result<NodeMemory, Error> {
+        let info = match self.call(address, &[b"INFO"]).await? {
+            Value::Error(_) => Value::Null,
+            info => info,
+        };
+        Ok(NodeMemory::new(address, info.as_str().unwrap_or_default()))
+    }
+
+    /// The memory of every master.
+    pub(crate) async fn memories(&mut self) -> Result<Vec<NodeMemory>, Error> {
+        let mut all = Vec::new();
+        for address in self.masters() {
+            all.push(self.memory(&address).await?);
+        }
+        Ok(all)
     }
 
     /// Runs reads, and repeats them if a connection breaks.

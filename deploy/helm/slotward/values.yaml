@@ -9,6 +9,8 @@ masters: 3
 replicas: 1
 # If false, upgrades keep an uneven slot distribution, such as from `slotward cluster rebalance --by memory`.
 rebalance: true
+# If true, slots may move to a master that then evicts keys, as when a full cache is scaled in.
+allowEviction: false
 
 auth:
   # If false, any client that can reach the pods has full access.

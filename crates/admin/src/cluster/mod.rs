@@ -1,6 +1,7 @@
 //! `slotward cluster`: runs a local cluster, and inspects or changes any cluster.
 
 pub(crate) mod apply;
+pub(crate) mod capacity;
 mod change;
 pub(crate) mod doctor;
 mod encrypted;

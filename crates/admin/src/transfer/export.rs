@@ -53,6 +53,9 @@ pub(crate) struct Options {
     /// Replace the file if it exists
     #[arg(long)]
     force: bool,
+    /// Read a large value even if Redis or Valkey would evict keys for the reply
+    #[arg(long)]
+    allow_eviction: bool,
 }
 
 fn parse_type(text: &str) -> Result<String, String> {
@@ -71,10 +74,13 @@ pub(crate) fn run(access: &Access, options: &Options) -> ExitCode {
 }
 
 async fn export(access: &Access, options: &Options) -> anyhow::Result<()> {
-    let Options { file, pattern, type_name, db, force } = options;
+    let Options { file, pattern, type_name, db, force, allow_eviction } = options;
     let selection =
         Selection::Matching { pattern: bytes_of(pattern), type_name: type_name.clone() };
     let mut exporter = Exporter::start(connect(access, *db).await?, selection).await?;
+    if !allow_eviction {
+        exporter.forbid_eviction().await?;
+    }
     let total = exporter.total_keys().await.filter(|_| pattern == "*" && type_name.is_none());
     let meter = Meter::new("Exporting", total);
     if file == Path::new("-") {

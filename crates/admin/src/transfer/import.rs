@@ -21,6 +21,8 @@ const LINE_BYTES_MAX: u64 = 4 << 30;
 /// A line that does not start with an object is rejected after this many bytes.
 const PREFIX_BYTES: u64 = 64 << 10;
 
+const UNCHANGED: &str = "nothing was imported";
+
 /// The options of `import`.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct Options {
@@ -32,6 +34,9 @@ pub(crate) struct Options {
     /// The database to write to; 0 unless the URL or profile names one
     #[arg(long, value_name = "NUMBER")]
     db: Option<u32>,
+    /// Continue even if the keys may not fit in maxmemory
+    #[arg(long)]
+    allow_eviction: bool,
     /// Only validate the file; needs no server
     #[arg(long)]
     dry_run: bool,
@@ -46,19 +51,12 @@ async fn import(access: &Access, options: &Options) -> anyhow::Result<()> {
     let mut file =
         open(&options.file).with_context(|| format!("cannot read {}", options.file.display()))?;
     if options.dry_run {
-        report(&format!("The file is valid and holds {}.", keys(validate(&file)?)));
+        report(&format!("The file is valid and holds {}.", keys(validate(&file)?.keys)));
         return Ok(());
     }
     let router = connect(access, options.db).await?;
-    let mut total = None;
-    // A pipe can be read only once.
-    if file.metadata()?.is_file() {
-        let start = file.stream_position()?;
-        total = Some(validate(&file).context("nothing was imported")?);
-        file.seek(SeekFrom::Start(start))?;
-    }
-    let mut importer =
-        Importer::start(router, options.replace).await.context("nothing was imported")?;
+    let mut importer = Importer::start(router, options.replace).await.context(UNCHANGED)?;
+    let total = prepare(&mut file, &mut importer, options).await.context(UNCHANGED)?;
     let outcome = interruptible(write(&file, &mut importer, total)).await;
     summarize(importer.counts());
     if let Err(error) = &outcome
@@ -77,16 +75,49 @@ fn open(path: &Path) -> io::Result<File> {
     }
 }
 
-/// Returns the number of keys.
-fn validate(file: &File) -> anyhow::Result<u64> {
+/// Checks all that can be checked before the first write. Returns the number of keys, if it is known.
+async fn prepare(
+    file: &mut File,
+    importer: &mut Importer,
+    options: &Options,
+) -> anyhow::Result<Option<u64>> {
+    if !options.allow_eviction {
+        importer.forbid_eviction().await?;
+    }
+    // A pipe can be read only once.
+    if !file.metadata()?.is_file() {
+        return Ok(None);
+    }
+    let start = SeekFrom::Start(file.stream_position()?);
+    let totals = validate(file)?;
+    file.seek(start)?;
+    if !options.allow_eviction && !importer.fits_anywhere(totals.memory_bytes).await? {
+        let mut lines = Lines::new(file);
+        while let Some(line) = lines.next()? {
+            importer.plan(line).await?;
+        }
+        importer.check_plan().await?;
+        file.seek(start)?;
+    }
+    Ok(Some(totals.keys))
+}
+
+#[derive(Default)]
+struct Totals {
+    keys: u64,
+    memory_bytes: u64,
+}
+
+fn validate(file: &File) -> anyhow::Result<Totals> {
     let mut lines = Lines::new(file);
     let mut meter = Meter::new("Validating", None);
-    let mut count = 0;
+    let mut totals = Totals::default();
     while let Some(line) = lines.next()? {
-        count += u64::from(line.is_key());
-        meter.set(count);
+        totals.keys += u64::from(line.is_key());
+        totals.memory_bytes += line.memory_bytes();
+        meter.set(totals.keys);
     }
-    Ok(count)
+    Ok(totals)
 }
 
 async fn write(file: &File, importer: &mut Importer, total: Option<u64>) -> anyhow::Result<()> {

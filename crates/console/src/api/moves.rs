@@ -1,14 +1,17 @@
 //! Slot moves and manual failovers, using the same commands as `slotward cluster`.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use serde_json::{Value as Json, json};
 use slotward_http::Response;
 use slotward_resp::{KnownError, Value};
 use slotward_topology::rebalance::{self, Owner, Transfer};
 use slotward_topology::to_ranges;
+use slotward_transfer::NodeMemory;
 use slotward_types::Slot;
 
 use super::RequestContext;
-use crate::cluster::{Cluster, Mode, Shard};
+use crate::cluster::{Cluster, Mode, Node, Shard};
 use crate::fault::{ApiError, json_response};
 use crate::user_client::UserClient;
 
@@ -36,6 +39,7 @@ pub(super) async fn begin(ctx: &RequestContext<'_>) -> Result<Response, ApiError
             ));
         }
     };
+    check_memory(client, &cluster, &steps).await?;
     if !is_confirmed {
         let count: usize = steps.iter().map(|step| step.slots.len()).sum();
         let description = match count {
@@ -56,6 +60,48 @@ pub(super) async fn begin(ctx: &RequestContext<'_>) -> Result<Response, ApiError
     }
     let reply = if steps.is_empty() { "Nothing to do." } else { "The slots are being moved." };
     Ok(json_response(&json!({"reply": reply})))
+}
+
+fn master_of<'c>(cluster: &'c Cluster, shard_id: &str) -> Result<&'c Node, ApiError> {
+    let shard = cluster.shards.iter().find(|shard| shard.id == shard_id);
+    let node = shard.and_then(|shard| cluster.node(&shard.master));
+    node.ok_or_else(|| ApiError::NotFound(format!("shard {shard_id} has no master")))
+}
+
+async fn memory(client: &UserClient, node: &Node) -> Result<NodeMemory, ApiError> {
+    Ok(NodeMemory::new(&node.address.to_string(), &client.info(node, "default").await?.0))
+}
+
+/// Refuses moves whose keys do not fit into their targets' `maxmemory`.
+async fn check_memory(
+    client: &UserClient,
+    cluster: &Cluster,
+    steps: &[Transfer],
+) -> Result<(), ApiError> {
+    // `memory-bytes` is more exact, but takes longer than a request may.
+    const METRIC: &str = "key-count";
+    let mut sizes = vec![0; Slot::COUNT.into()];
+    let mut measured = BTreeSet::new();
+    let mut incoming = BTreeMap::<&str, u64>::new();
+    for step in steps {
+        let target = memory(client, master_of(cluster, &step.to)?).await?;
+        if target.is_limited() && measured.insert(&step.from) {
+            let source = master_of(cluster, &step.from)?;
+            // A server without this metric replies with an error, which adds no sizes.
+            let stats = client
+                .reply(&source.address, &["CLUSTER", "SLOT-STATS", "ORDERBY", METRIC])
+                .await?;
+            memory(client, source).await?.add_slot_sizes(&stats, METRIC, &mut sizes);
+        }
+        let bytes = incoming.entry(&step.to).or_default();
+        *bytes += step.slots.iter().map(|slot| sizes[usize::from(*slot)]).sum::<u64>();
+        target.check(*bytes).map_err(|no_room| {
+            ApiError::BadRequest(format!(
+                "{no_room}: raise it, or use slotward cluster with --allow-eviction"
+            ))
+        })?;
+    }
+    Ok(())
 }
 
 fn describe(step: &Transfer) -> String {
@@ -108,13 +154,8 @@ async fn start_move(
     cluster: &Cluster,
     step: &Transfer,
 ) -> Result<(), ApiError> {
-    let master = |id: &str| {
-        let shard = cluster.shards.iter().find(|shard| shard.id == id);
-        let node = shard.and_then(|shard| cluster.node(&shard.master));
-        node.ok_or_else(|| ApiError::NotFound(format!("shard {id} has no master")))
-    };
-    let from = master(&step.from)?;
-    let to = master(&step.to)?;
+    let from = master_of(cluster, &step.from)?;
+    let to = master_of(cluster, &step.to)?;
     let ranges = to_ranges(step.slots.iter().copied());
     let numbers = ranges.iter().flat_map(|(first, last)| [first.to_string(), last.to_string()]);
     let numbers: Vec<String> = numbers.collect();

@@ -101,6 +101,9 @@ pub(crate) async fn run(
         Err(Pending::Failed(error)) if error.is::<Invalid>() => {
             (Reason::InvalidSpec, error.to_string())
         }
+        Err(Pending::Failed(error)) if error.is::<slotward_admin::DoesNotFit>() => {
+            (Reason::InsufficientMemory, error.to_string())
+        }
         Err(Pending::Failed(error)) => (Reason::ReconcileFailed, describe(&error)),
     };
     if let Some(domain) = domain {

@@ -48,6 +48,7 @@ spec:
                 masters: {type: integer, minimum: 1, maximum: 1000, default: 3, description: Shards in cluster mode.}
                 replicas: {type: integer, minimum: 0, maximum: 10, default: 1, description: Replicas per master.}
                 rebalance: {type: boolean, default: true, description: Whether to keep the slot counts even.}
+                allowEviction: {type: boolean, default: false, description: Whether slots may move to a master that then evicts keys.}
                 settings: &settings
                   description: Configuration settings by name. A change starts a rolling update.
                   type: object

@@ -311,7 +311,8 @@ metadata:
     app.kubernetes.io/component: {{ .name }}
 spec:
   {{- include "slotward.pod" .root | nindent 2 }}
-  restartPolicy: OnFailure
+  {{- /* With OnFailure, a failed Job deletes its pod, and with it the reason for refusing to scale in. */}}
+  restartPolicy: {{ ternary "Never" "OnFailure" (eq .name "shrink") }}
   {{- /* A hook runs before an upgrade from an older chart creates the account. */}}
   {{- if or $jobs.serviceAccountName (not .isHook) .root.Release.IsInstall (lookup "v1" "ServiceAccount" .root.Release.Namespace $account) }}
   serviceAccountName: {{ $jobs.serviceAccountName | default $account | quote }}
@@ -321,6 +322,7 @@ spec:
       image: {{ include "slotward.image" .root }}
       imagePullPolicy: {{ .root.Values.image.pullPolicy }}
       command: {{- toYaml .command | nindent 8 }}
+      terminationMessagePolicy: FallbackToLogsOnError
       env:
         - {name: HOME, value: /tmp}
         - name: JOB_UID

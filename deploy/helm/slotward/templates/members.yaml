@@ -3,6 +3,7 @@
 {{- $command := list "slotward" "cluster" "apply" "--run-id=$(JOB_UID)" "--discard-stale-keys"
       (printf "--sentinels=%s" (include "slotward.addresses" (dict "root" . "component" "sentinel" "count" $counts.sentinel) | replace " " ","))
       (ternary (printf "--masters=%d" (int .Values.masters)) (printf "--group=%v" (get .Values.settings "shard-name" | default "mymaster")) (eq .Values.mode "cluster"))
+      (ternary "--allow-eviction" "" (eq (toString .Values.allowEviction) "true"))
       (ternary "--keep-slots" "" (eq (toString .Values.rebalance) "false")) }}
 {{- $command = concat $command (include "slotward.toolOptions" . | splitList " ")
       (include "slotward.addresses" (dict "root" . "component" "node" "count" $counts.node) | splitList " ") | compact }}
@@ -33,6 +34,7 @@ metadata:
   annotations:
     helm.sh/hook: {{ if $mayShrink }}pre-upgrade,{{ end }}pre-rollback
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    helm.sh/hook-output-log-policy: hook-failed
 spec:
   backoffLimit: 6
   template: {{- include "slotward.tool" (dict "root" . "name" "shrink" "isHook" true "command" (append $command "--before-scale-in")) | nindent 4 }}

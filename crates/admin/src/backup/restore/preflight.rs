@@ -9,6 +9,7 @@ use slotward_rdb::{Entry, dump_for};
 use slotward_resp::info::field;
 use slotward_resp::{ErrorCode, KnownError};
 use slotward_topology::cluster_nodes;
+use slotward_transfer::NodeMemory;
 use slotward_types::slot_of;
 
 use super::cluster::{Cluster, Master, has_functions};
@@ -352,8 +353,16 @@ fn check_memory(master: &Master, stats: &MasterStats, settings: &[Argv]) -> anyh
     } else {
         KEY_OVERHEAD_BYTES.1
     };
-    let baseline_field = if master.holds_keys() { "used_memory_startup" } else { "used_memory" };
-    let needed = master.info_number(baseline_field) + stats.bytes + stats.keys * entry;
+    // A flush leaves the replication backlog, and the keys fill the rest of it.
+    let baseline = match master.holds_keys() {
+        true => {
+            master.info_number("used_memory_startup") + master.info_number("repl_backlog_histlen")
+        }
+        false => master.info_number("used_memory"),
+    };
+    let bytes = stats.bytes + stats.keys * entry;
+    let needed =
+        baseline + bytes + NodeMemory::new(&master.address, &master.info).backlog_growth(bytes);
     let line = format!(
         "{} needs about {} MB for its keys, and has {} MB of {name}",
         master.address,

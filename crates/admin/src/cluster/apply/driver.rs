@@ -6,9 +6,10 @@ use anyhow::{Context, anyhow, bail, ensure};
 use slotward_resp::info::field;
 
 use super::plan::{Action, next_action};
-use super::{DesiredState, Outcome, Refused, is_same_address, transfer};
+use super::{DesiredState, Outcome, Refused, is_same_address, preview, transfer};
 use crate::access::Access;
 use crate::client::Client;
+use crate::cluster::capacity::{self, DoesNotFit, PlannedMove};
 use crate::cluster::change::require_region_port;
 use crate::cluster::form::{FormationSpec, NodeAddress};
 use crate::cluster::progress::Progress;
@@ -21,6 +22,16 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 /// Timeout for an action with several steps. It is resumed in the next iteration.
 const ACTION_TIMEOUT: Duration = Duration::from_secs(15);
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(600);
+/// How long the result of a memory check is reused. It may visit all keys of the sources.
+const CHECK_LIFETIME: Duration = Duration::from_secs(30);
+
+/// The last memory check.
+struct MemoryCheck {
+    moves: Vec<PlannedMove>,
+    allow_eviction: bool,
+    outcome: Result<(), DoesNotFit>,
+    at: Instant,
+}
 
 pub(crate) struct Driver {
     pub(crate) access: Access,
@@ -29,12 +40,13 @@ pub(crate) struct Driver {
     contact: Option<String>,
     /// Whether slots have moved since the nodes last saved their data.
     has_moved: bool,
+    memory_check: Option<MemoryCheck>,
 }
 
 impl Driver {
     /// The seeds of `access` may be nodes or sentinels.
     pub(crate) fn new(access: Access, sentinels: SentinelOptions) -> Driver {
-        Driver { access, sentinels, contact: None, has_moved: false }
+        Driver { access, sentinels, contact: None, has_moved: false, memory_check: None }
     }
 
     /// Returns the current status.
@@ -101,12 +113,7 @@ impl Driver {
                 self.call(node, &["CLUSTER", "REPLICATE", &master.id])?
             }
             Action::Move { from, to, range: (first, last) } => {
-                transfer::check_memory(
-                    report,
-                    desired,
-                    (from, self.connect(from)?),
-                    (to, self.connect(to)?),
-                )?;
+                self.check_memory(report, desired)?;
                 let first = first.to_string();
                 let last = last.to_string();
                 self.call(
@@ -139,6 +146,30 @@ impl Driver {
             }
         }
         Ok(Outcome::Changed(action.to_string()))
+    }
+
+    /// Checks that all remaining moves fit, so that a change is refused before its first one.
+    pub(super) fn check_memory(
+        &mut self,
+        report: &Report,
+        desired: &DesiredState,
+    ) -> anyhow::Result<()> {
+        let moves = preview::moves(report.clone(), desired);
+        let allow_eviction = desired.allow_eviction;
+        if let Some(last) = &self.memory_check
+            && last.at.elapsed() < CHECK_LIFETIME
+            && last.allow_eviction == allow_eviction
+            && last.moves.ends_with(&moves)
+            && (last.outcome.is_ok() || last.moves == moves)
+        {
+            return Ok(last.outcome.clone()?);
+        }
+        let outcome = match capacity::check(&self.access, &moves, allow_eviction) {
+            Ok(()) => Ok(()),
+            Err(error) => Err(error.downcast::<DoesNotFit>()?),
+        };
+        let check = MemoryCheck { moves, allow_eviction, outcome, at: Instant::now() };
+        Ok(self.memory_check.insert(check).outcome.clone()?)
     }
 
     /// Promotes a replica without losing writes.

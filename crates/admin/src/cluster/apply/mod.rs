@@ -22,6 +22,7 @@ use clap::Args;
 use slotward_resp::{ErrorCode, KnownError, known_error};
 use slotward_types::host_port;
 
+use super::capacity::DoesNotFit;
 use super::form::NodeAddress;
 use super::print_line;
 use super::status::SentinelOptions;
@@ -58,6 +59,8 @@ pub struct DesiredState {
     pub keep_slots: bool,
     /// Move the keys of a joining node to a rollback file, rather than refuse it.
     pub discard_stale_keys: bool,
+    /// Move slots even if their target then evicts keys.
+    pub allow_eviction: bool,
 }
 
 /// The result of one iteration.
@@ -95,6 +98,9 @@ pub(crate) struct Apply {
     /// Move the keys of a joining node to a rollback file, rather than refuse the node
     #[arg(long)]
     discard_stale_keys: bool,
+    /// Move slots even if their target then evicts keys to stay within maxmemory
+    #[arg(long)]
+    allow_eviction: bool,
     /// Identifies this run across restarts, so that it cannot undo a later run
     #[arg(long, value_name = "ID", value_parser = fence::parse_id)]
     run_id: Option<String>,
@@ -143,6 +149,7 @@ impl Apply {
             before_scale_in: self.before_scale_in,
             keep_slots: self.keep_slots,
             discard_stale_keys: self.discard_stale_keys,
+            allow_eviction: self.allow_eviction,
         })
     }
 }
@@ -160,7 +167,13 @@ pub(crate) fn apply(access: &Access, options: &Apply) -> anyhow::Result<()> {
     let sentinels = SentinelOptions::with_password(options.sentinel_pass.clone());
     let mut driver = Driver::new(access.with_seeds(seeds), sentinels);
     if options.dry_run {
-        return print_line(&preview::lines(driver.observe()?, &desired).join("\n"));
+        let report = driver.observe()?;
+        print_line(&preview::lines(report.clone(), &desired).join("\n"))?;
+        return match driver.check_memory(&report, &desired) {
+            Err(error) if error.is::<DoesNotFit>() => Err(error),
+            // Nodes that have yet to join may not be running.
+            _ => Ok(()),
+        };
     }
     let mut fence = Fence::new(options.run_id.clone(), &desired)?;
     let deadline = Instant::now() + Duration::from_secs(options.timeout_s.into());
@@ -209,5 +222,5 @@ fn is_fatal(error: &anyhow::Error) -> bool {
             || code == ErrorCode::NoPerm
             || known.iter().any(|known| known.matches(reply))
     };
-    error.is::<Refused>() || crate::client::has_reply(error, &is_final)
+    error.is::<Refused>() || error.is::<DoesNotFit>() || crate::client::has_reply(error, &is_final)
 }

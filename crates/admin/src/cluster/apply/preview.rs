@@ -4,6 +4,7 @@ use slotward_topology::to_ranges;
 
 use super::plan::{Action, next_action};
 use super::{DesiredState, is_same_address};
+use crate::cluster::capacity::PlannedMove;
 use crate::cluster::status::{NodeReport, Report, ShardReport};
 
 /// Describes the actions, up to the first whose effect cannot be predicted.
@@ -16,6 +17,24 @@ pub(super) fn lines(mut report: Report, desired: &DesiredState) -> Vec<String> {
         }
     }
     if lines.is_empty() { vec!["Nothing to do.".to_owned()] } else { lines }
+}
+
+/// The slot moves among those actions.
+pub(super) fn moves(mut report: Report, desired: &DesiredState) -> Vec<PlannedMove> {
+    let mut moves = Vec::new();
+    while let Some(action) = next_action(&report, desired) {
+        if let Action::Move { from, to, range } = &action {
+            moves.push(PlannedMove {
+                from: from.address.clone(),
+                to: to.address.clone(),
+                range: *range,
+            });
+        }
+        if !predict(&mut report, action) {
+            break;
+        }
+    }
+    moves
 }
 
 /// Applies an action to the status. Returns `false` if its effect is unknown.

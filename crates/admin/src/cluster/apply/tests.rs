@@ -17,6 +17,7 @@ fn desired(first: usize, masters: usize, replicas: usize) -> DesiredState {
         before_scale_in: false,
         keep_slots: false,
         discard_stale_keys: false,
+        allow_eviction: false,
     }
 }
 

@@ -20,6 +20,7 @@ use slotward_topology::cluster_nodes::NodeLine;
 use slotward_topology::rebalance::Owner;
 use slotward_types::Slot;
 
+use super::capacity::{self, DoesNotFit, PlannedMove};
 use super::form::NodeAddress;
 use super::placement;
 use super::print_line;
@@ -58,6 +59,9 @@ pub(crate) struct BalanceOptions {
     /// Load sampling period in seconds
     #[arg(long, default_value_t = 10)]
     observe_s: u64,
+    /// Move slots even if their target then evicts keys to stay within maxmemory
+    #[arg(long)]
+    allow_eviction: bool,
 }
 
 /// The options of `rebalance`.
@@ -97,6 +101,9 @@ pub(crate) struct Reshard {
     /// Slots to move, e.g. 0-99,200
     #[arg(long, value_name = "RANGES", value_delimiter = ',')]
     ranges: Vec<Range>,
+    /// Move slots even if their target then evicts keys to stay within maxmemory
+    #[arg(long)]
+    allow_eviction: bool,
 }
 
 /// The options of `add`.
@@ -198,6 +205,8 @@ struct Plan {
     shares: Vec<Share>,
     #[serde(skip_serializing_if = "str::is_empty")]
     unit: &'static str,
+    #[serde(skip)]
+    allow_eviction: bool,
 }
 
 /// A master's load before and after the change.
@@ -210,7 +219,24 @@ struct Share {
 
 impl From<Vec<Step>> for Plan {
     fn from(steps: Vec<Step>) -> Plan {
-        Plan { steps, shares: Vec::new(), unit: "" }
+        Plan { steps, shares: Vec::new(), unit: "", allow_eviction: false }
+    }
+}
+
+impl Plan {
+    fn check_memory(&self, access: &Access) -> anyhow::Result<()> {
+        let mut moves = Vec::new();
+        for step in &self.steps {
+            if let Step::Move { from, to, slots } = step {
+                let planned = |range: &(u16, u16)| PlannedMove {
+                    from: from.clone(),
+                    to: to.clone(),
+                    range: *range,
+                };
+                moves.extend(slots.iter().map(planned));
+            }
+        }
+        capacity::check(access, &moves, self.allow_eviction)
     }
 }
 
@@ -259,7 +285,7 @@ impl BalanceOptions {
             after: owner.load(&loads),
         };
         let shares = owners.iter().zip(before).map(share).collect();
-        Ok(Plan { steps, shares, unit: self.by.unit() })
+        Ok(Plan { steps, shares, unit: self.by.unit(), allow_eviction: self.allow_eviction })
     }
 }
 
@@ -277,6 +303,11 @@ impl ChangeOptions {
     /// Prints the plan and executes it.
     fn run(&self, access: &Access, plan: &Plan) -> anyhow::Result<()> {
         self.print(plan)?;
+        let mut is_checked = match plan.check_memory(access) {
+            Err(error) if error.is::<DoesNotFit>() => return Err(error),
+            // A node that has yet to join may not be running.
+            outcome => outcome.is_ok(),
+        };
         if self.dry_run {
             return Ok(());
         }
@@ -285,7 +316,12 @@ impl ChangeOptions {
         let stall_timeout = Duration::from_secs(self.stall_timeout_s);
         let mut executor =
             Executor { access: access.clone(), deadline, stall_timeout, progress: &progress };
-        plan.steps.iter().try_for_each(|step| executor.execute_step(step))?;
+        for step in &plan.steps {
+            if matches!(step, Step::Move { .. }) && !std::mem::replace(&mut is_checked, true) {
+                plan.check_memory(access).context("cannot move the slots")?;
+            }
+            executor.execute_step(step)?;
+        }
         if !plan.steps.is_empty() {
             executor
                 .wait_until_serving()
@@ -314,7 +350,7 @@ pub(crate) fn rebalance(access: &Access, options: &Rebalance) -> anyhow::Result<
 /// Moves slots to a master.
 pub(crate) fn reshard(access: &Access, options: &Reshard) -> anyhow::Result<()> {
     stop::listen()?;
-    let Reshard { common, to, slots, from, ranges } = options;
+    let Reshard { common, to, slots, from, ranges, allow_eviction } = options;
     let lines = access.nodes()?;
     let to = find_node(&lines, to)?;
     ensure!(to.has_flag("master"), "{} is not a master", to.address);
@@ -339,7 +375,7 @@ pub(crate) fn reshard(access: &Access, options: &Reshard) -> anyhow::Result<()> 
             plan::move_slots(&owners(&lines), &to.address, &slots)?
         }
     };
-    common.run(access, &steps.into())
+    common.run(access, &Plan { allow_eviction: *allow_eviction, ..steps.into() })
 }
 
 /// Adds a node to the cluster.

@@ -1,6 +1,5 @@
 //! Measures the load of each slot from the masters' slot statistics.
 
-use std::collections::BTreeMap;
 use std::thread;
 use std::time::Duration;
 
@@ -8,6 +7,7 @@ use anyhow::Context;
 use clap::ValueEnum;
 use slotward_resp::Value;
 use slotward_topology::cluster_nodes::NodeLine;
+use slotward_transfer::parse_slot_stats;
 use slotward_types::Slot;
 
 use super::plan::masters;
@@ -112,35 +112,10 @@ fn read_metric(clients: &mut [Client], metric: &str) -> anyhow::Result<Vec<f64>>
     let mut loads = vec![0.0; Slot::COUNT.into()];
     for client in clients {
         let reply = client.call(&["CLUSTER", "SLOT-STATS", "ORDERBY", metric])?;
-        for (slot, value) in
-            parse_slot_stats(&reply, metric).context("a master returned no slot statistics")?
-        {
-            *loads.get_mut(slot).context("a master reported an invalid slot")? = value;
+        let values = parse_slot_stats(&reply, metric);
+        for (slot, value) in values.context("a master returned no slot statistics")? {
+            loads[slot.index()] = value as f64;
         }
     }
     Ok(loads)
-}
-
-/// `[[slot, [name, value, …]], …]`
-fn parse_slot_stats(reply: &Value, metric: &str) -> Option<BTreeMap<usize, f64>> {
-    let lines = reply.as_array()?.iter().map(|line| {
-        let [slot, metrics] = line.as_array()? else { return None };
-        let mut pairs = metrics.as_array()?.chunks_exact(2);
-        let value = pairs.find(|pair| pair[0].as_str() == Some(metric))?[1].as_integer()?;
-        Some((usize::try_from(slot.as_integer()?).ok()?, value as f64))
-    });
-    lines.collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn metrics_are_read_from_the_reply() {
-        let text = b"*2\r\n*2\r\n:7\r\n*4\r\n$1\r\na\r\n:1\r\n$1\r\nb\r\n:2\r\n*2\r\n:9\r\n*2\r\n$1\r\nb\r\n:3\r\n";
-        let (reply, _) = slotward_resp::decode_value(text).unwrap().unwrap();
-        assert_eq!(parse_slot_stats(&reply, "b"), Some(BTreeMap::from([(7, 2.0), (9, 3.0)])));
-        assert_eq!(parse_slot_stats(&reply, "a"), None);
-    }
 }

@@ -1,12 +1,14 @@
 //! `slotward cluster rollback`: lists, shows, replays and deletes rollback files, which hold data that
 //! nodes had to discard.
 
+mod demand;
 mod filter;
 mod replay;
 mod router;
 mod streams;
 
-use std::collections::BTreeSet;
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Cursor, Read};
 use std::path::{Path, PathBuf};
 
@@ -25,6 +27,7 @@ use super::recover::survey::{self, Unreachable, call};
 use crate::access::Access;
 use crate::client::Client;
 use crate::encryption::KeyFileOption;
+use demand::Demand;
 use filter::Filter;
 use replay::{Format, Input, Summary};
 use router::Router;
@@ -50,6 +53,9 @@ pub(crate) struct Rollback {
     /// Overwrite existing keys with those of an .rdb file
     #[arg(long, requires = "replay", conflicts_with_all = ["delete", "show"])]
     replace: bool,
+    /// Replay even if the data may not fit in maxmemory
+    #[arg(long, requires = "replay", conflicts_with_all = ["delete", "show"])]
+    allow_eviction: bool,
     /// Check the file and show what would be done, and change nothing
     #[arg(long, requires = "action")]
     dry_run: bool,
@@ -303,12 +309,34 @@ fn check_first_replay(sources: &[Source<'_>], options: &Rollback) -> anyhow::Res
     Ok(())
 }
 
+/// Fails unless the files fit, or that is accepted. Returns the demand on each cluster or group.
+fn check_memory(
+    access: &Access,
+    sources: &[Source<'_>],
+    options: &Rollback,
+) -> anyhow::Result<Vec<Demand>> {
+    let mut demands = BTreeMap::new();
+    for source in sources {
+        let router = Router::new(destination(access, source.remote.as_ref())?)?;
+        let demand = match demands.entry(router.masters()) {
+            Entry::Occupied(known) => known.into_mut(),
+            Entry::Vacant(new) => new.insert(Demand::new(router)?),
+        };
+        if demand.is_limited() && !options.allow_eviction {
+            replay::measure(source.open(access, &options.filter)?, demand)?;
+            demand.check()?;
+        }
+    }
+    Ok(demands.into_values().collect())
+}
+
 fn replay_files(access: &Access, options: &Rollback) -> anyhow::Result<()> {
     let (sources, format, mut summary) =
         verified_sources(access, &options.replay, &options.filter)?;
     if format == Format::Aof {
         check_first_replay(&sources, options)?;
     }
+    let demands = check_memory(access, &sources, options)?;
     if !options.dry_run {
         let has_effect = format == Format::Rdb || summary.selected > 0;
         summary = summary.for_replay();
@@ -321,6 +349,7 @@ fn replay_files(access: &Access, options: &Rollback) -> anyhow::Result<()> {
             }
             replay::replay(input, &mut router, options.replace, &mut summary)?;
         }
+        summary.evicted = demands.iter().map(Demand::evicted_keys).sum();
     }
     print_line(&match options.json {
         true => serde_json::to_string(&summary)?,

@@ -11,8 +11,10 @@ use slotward_rdb::{Entry, Event, ReadLimits, Reader, dump};
 use slotward_regions::{SeenWrites, WriteId};
 use slotward_replication::{SLOT_MOVE_MARK, StreamLimits, StreamParser, Unit};
 use slotward_resp::ErrorCode;
+use slotward_transfer::KEY_OVERHEAD_BYTES;
 use slotward_types::{ModuleTypes, ReplOffset};
 
+use super::demand::Demand;
 use super::filter::Filter;
 use super::router::{Command, ErrorReply, Request, Router};
 use super::streams::{DeletedEntries, StreamReplay, remove_bookkeeping};
@@ -67,6 +69,8 @@ pub(super) struct Summary {
     /// Whether a file was edited, or has no checksum as those of version 0.3 and older.
     unverified: bool,
     pub(super) failed: u64,
+    /// Keys that the masters evicted during the replay.
+    pub(super) evicted: u64,
     /// Messages for the first failed and skipped entries.
     messages: Vec<String>,
     #[serde(skip)]
@@ -125,6 +129,7 @@ impl Summary {
             (self.stream_state, "skipped because the stream has moved on"),
             (self.renumbered, "added to a stream under a new ID"),
             (self.failed, "failed"),
+            (self.evicted, "keys were evicted meanwhile"),
         ] {
             if count > 0 {
                 line += &format!(", {count} {what}");
@@ -150,6 +155,22 @@ pub(super) fn check(input: Input<'_>, summary: &mut Summary) -> anyhow::Result<(
             Ok(())
         }),
         Format::Rdb => read_keys(input, summary, |_, _, _| Ok(())),
+    }
+}
+
+/// Adds the memory that a replay would need. A command counts with the size of its arguments.
+pub(super) fn measure(input: Input<'_>, demand: &mut Demand) -> anyhow::Result<()> {
+    let summary = &mut Summary::default();
+    match input.format {
+        Format::Aof => read_commands(input, summary, |_, commands| {
+            let arguments = commands.iter().flat_map(|(_, words)| &words[1..]);
+            demand.add(&Request::new(&commands), arguments.map(|word| word.len() as u64).sum());
+            Ok(())
+        }),
+        Format::Rdb => read_keys(input, summary, |_, db, entry| {
+            let bytes = entry.key.len() + entry.value.as_ref().content_bytes();
+            demand.add_key(db, &entry.key, bytes as u64 + KEY_OVERHEAD_BYTES)
+        }),
     }
 }
 

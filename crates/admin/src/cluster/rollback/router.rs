@@ -1,13 +1,14 @@
 //! The connections over which a replay sends its commands and transactions.
 
 use std::borrow::Cow;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::thread;
 use std::time::Duration;
 
 use anyhow::bail;
 use slotward_client::cluster::{Pipeline, Queued, Redirect, Transport, route_blocking};
 use slotward_resp::{ErrorCode, Value, encode_command};
+use slotward_transfer::NodeMemory;
 use slotward_types::{Slot, slot_of};
 
 use crate::access::Access;
@@ -189,6 +190,19 @@ impl Router {
         Ok(self.connections.get_mut(address).expect("inserted above"))
     }
 
+    pub(super) fn masters(&self) -> BTreeSet<String> {
+        self.owners.iter().cloned().collect()
+    }
+
+    /// The master that a request is sent to first.
+    pub(super) fn master_of(&self, request: &Request) -> &str {
+        &self.owners[request.slot]
+    }
+
+    pub(super) fn memory(&self, address: &str) -> Result<NodeMemory, ClientError> {
+        Ok(NodeMemory::new(address, &self.access.connect(address)?.text(&["INFO"])?))
+    }
+
     /// Like [`Router::call`], where only an error matters.
     pub(super) fn send(&mut self, request: &Request) -> anyhow::Result<ErrorReply> {
         self.call(request).map(Result::err)
@@ -204,7 +218,7 @@ impl Router {
         Ok(self.call_all(requests)?.into_iter().map(Result::err).collect())
     }
 
-    fn call_all(&mut self, requests: &[Request]) -> anyhow::Result<Vec<Outcome>> {
+    pub(super) fn call_all(&mut self, requests: &[Request]) -> anyhow::Result<Vec<Outcome>> {
         let replies = route_blocking(self, requests)?;
         let mut outcomes = Vec::new();
         for (request, reply) in requests.iter().zip(replies) {
@@ -225,7 +239,7 @@ impl Transport for Router {
     type Error = anyhow::Error;
 
     fn owner(&self, request: &Request) -> anyhow::Result<Cow<'_, str>> {
-        Ok(self.owners[request.slot].as_str().into())
+        Ok(self.master_of(request).into())
     }
 
     async fn send(&mut self, pipelines: &[Pipeline<'_, Request>]) -> anyhow::Result<Vec<Value>> {
