@@ -137,18 +137,31 @@ def test_the_owners_values_count_inside_a_move(start_node, tmp_path):
     assert "older data" in slotward("restore", tmp_path, "--folders", source[0].folder, "--replace", fails=True)
 
 
-def test_following_outlasts_a_new_shard_and_its_first_node(start_node, tmp_path):
+def test_every_second_while_a_shard_is_added_and_the_first_is_removed(start_node, tmp_path):
     source, new, target = Masters(start_node, 2), start_node("--cluster-enabled", "yes"), start_node()
-    with Following(tmp_path, source[0]) as following:
-        following.catch_up()
-        slotward("cluster", "add", new.address, *source.where)
-        slotward("cluster", "rebalance", *source.where)
-        source.client().mset_nonatomic({n: n for n in range(50)})
-        assert new.call("DBSIZE")
-        following.catch_up()
+    user = documented_user(source, "backup")
+    with Following(tmp_path, source[0], *user) as following:
+        with Journal(source, writers=1, pause_s=0.002) as journal:
+            first = following.catch_up()
+            slotward("cluster", "add", new.address, "--master", *source.where)
+            slotward("cluster", "rebalance", "--weight", f"{source[0].address}=0", *source.where)
+            journal.wait(20)
         slotward("cluster", "remove", source[0].address, "--cluster", source[1].address)
-        following.catch_up()
-    assert "50 keys" in slotward("restore", tmp_path, "--cluster", target.address)
+        source[0].kill()
+        last = following.catch_up()
+        assert following.stop() == 0 and "starting a new backup" not in following.output
+    assert new.call("DBSIZE")
+    for second in {*range(first, last, max(1, (last - first) // 4)), last}:
+        slotward("restore", tmp_path, "--cluster", target.address, "--replace", "--to-time", utc(second))
+        journal.check_second(keys_of(target.client()), second)
+    slotward("check", "backup", tmp_path, "--quick")
+
+
+def test_a_backup_leaves_the_pause_of_another_client(start_node, tmp_path):
+    node = start_node()
+    node.call("CLIENT", "PAUSE", 300_000, "WRITE")
+    slotward("backup", tmp_path, "--cluster", node.address)
+    assert node.info("clients")["paused_actions"] == "write"
 
 
 def test_following_outlasts_two_failovers_between_its_polls(replicated_cluster, tmp_path):

@@ -4,6 +4,9 @@
 //! replication offset, and writes resume. The instant T at which the last master paused falls
 //! within every shard's pause. So every write acknowledged before T precedes its shard's offset,
 //! and every write sent after T follows it.
+//!
+//! The pause ends by its timeout, which is fitted to the masters' speed. `CLIENT UNPAUSE` would also
+//! end the pauses of other clients.
 
 use std::time::{Duration, Instant};
 
@@ -18,10 +21,11 @@ use super::ownership::Claim;
 use crate::access::Access;
 use crate::client::{Client, ClientError};
 
-/// Write pause timeouts for successive attempts. A pause expires by itself even if this process
-/// dies; if it expires before all masters have replied, the cut is invalid. A cut takes a few round
-/// trips.
-const PAUSES_MS: [u64; 3] = [250, 1000, 3000];
+/// Bounds of the write pause. If it expires before all masters have replied, the cut is invalid.
+const PAUSE_MIN: Duration = Duration::from_millis(10);
+const PAUSE_MAX: Duration = Duration::from_secs(3);
+/// Servers round the start of a pause down to the millisecond.
+const PAUSE_MARGIN: Duration = Duration::from_millis(2);
 /// Atomic slot moves continue while writes are paused. A cut is retried if a slot changed owner
 /// during it.
 const MOVE_RETRIES: usize = 10;
@@ -42,6 +46,8 @@ pub(super) struct CutPoint {
 pub(super) struct Cut {
     /// Time of the cut by the local clock.
     pub(super) at: jiff::Timestamp,
+    /// The time that it took to read the positions.
+    pub(super) elapsed: Duration,
     /// Duration of the write pause.
     pub(super) paused: Duration,
     /// One position per shard, in the order of the masters.
@@ -69,12 +75,31 @@ pub(super) fn cut(access: &Access, masters: &[&str], is_cluster: bool) -> anyhow
 }
 
 fn cut_with_retries(clients: &mut [Client], is_cluster: bool) -> anyhow::Result<Cut> {
-    for pause_ms in PAUSES_MS {
-        if let Some(cut) = try_cut(clients, pause_ms, is_cluster)? {
+    const FAILED: &str = "cannot take a consistent cut across all shards";
+    // A rehearsal without a pause measures how long one must be.
+    let mut needed = sample(clients, Duration::ZERO, is_cluster).context(FAILED)?.elapsed;
+    loop {
+        let pause = (2 * needed).clamp(PAUSE_MIN, PAUSE_MAX);
+        let cut = sample(clients, pause, is_cluster).context(FAILED)?;
+        // Each pause started after it was requested, so none can expire sooner than this.
+        if cut.elapsed + PAUSE_MARGIN < pause {
             return Ok(cut);
         }
+        ensure!(
+            pause < PAUSE_MAX,
+            "the masters reply too slowly for a consistent cut across all shards"
+        );
+        needed = cut.elapsed.max(pause);
     }
-    anyhow::bail!("the masters reply too slowly for a consistent cut across all shards")
+}
+
+/// The position of a master that has no slots, and so needs no pause.
+pub(super) fn empty_master_point(client: &mut Client) -> anyhow::Result<CutPoint> {
+    let info = client.call(&["INFO", "replication"])?;
+    let point = master_point(&info, &client.call(&["TIME"])?)?;
+    let claims = claims(std::slice::from_mut(client), true)?;
+    ensure!(claims == [Claim::default()], "it has got slots");
+    Ok(point)
 }
 
 /// Sends a command to all nodes, then reads all replies.
@@ -87,26 +112,11 @@ fn broadcast(clients: &mut [Client], words: &[&str]) -> Result<Vec<Value>, Clien
     replies.into_iter().collect()
 }
 
-fn try_cut(clients: &mut [Client], pause_ms: u64, is_cluster: bool) -> anyhow::Result<Option<Cut>> {
+fn sample(clients: &mut [Client], pause: Duration, is_cluster: bool) -> anyhow::Result<Cut> {
     let started = Instant::now();
-    let sample = pause_and_sample(clients, pause_ms, is_cluster);
-    let paused = started.elapsed();
-    // If this fails, the pause expires by itself.
-    let _ignored = broadcast(clients, &["CLIENT", "UNPAUSE"]);
-    let (at, points, claims) = sample.context("cannot take a consistent cut across all shards")?;
-    // Each pause started after it was requested, so none can expire sooner than this.
-    let is_valid = paused < Duration::from_millis(pause_ms);
-    Ok(is_valid.then_some(Cut { at, paused, points, claims }))
-}
-
-type CutSample = (jiff::Timestamp, Vec<CutPoint>, Vec<Claim>);
-
-fn pause_and_sample(
-    clients: &mut [Client],
-    pause_ms: u64,
-    is_cluster: bool,
-) -> anyhow::Result<CutSample> {
-    broadcast(clients, &["CLIENT", "PAUSE", &pause_ms.to_string(), "WRITE"])?;
+    if !pause.is_zero() {
+        broadcast(clients, &["CLIENT", "PAUSE", &pause.as_millis().to_string(), "WRITE"])?;
+    }
     let at = jiff::Timestamp::now();
     // Pausing a stale master that does not yet know it was replaced has no effect. Data replies
     // require a lease, so a node that replies to this is its shard's only master after `at`.
@@ -117,7 +127,8 @@ fn pause_and_sample(
     let is_stable = claims(clients, is_cluster)? == before;
     let points = infos.iter().zip(&times).map(|(info, time)| master_point(info, time));
     let points = points.collect::<anyhow::Result<_>>()?;
-    Ok((at, points, if is_stable { before } else { Vec::new() }))
+    let claims = if is_stable { before } else { Vec::new() };
+    Ok(Cut { at, elapsed: started.elapsed(), paused: pause, points, claims })
 }
 
 fn claims(clients: &mut [Client], is_cluster: bool) -> anyhow::Result<Vec<Claim>> {

@@ -15,6 +15,8 @@ use super::state::Kind;
 
 /// Versions 0.1 and 0.2 wrote format 1, which lacks the fields that have a default.
 pub(super) const FORMAT: u32 = 2;
+/// The format of an increment that adds shards, which versions before 0.5 cannot read.
+pub(super) const FORMAT_WITH_NEW_SHARDS: u32 = 3;
 pub(super) const MANIFEST: &str = "manifest.json";
 pub(super) const HEAD: &str = "head.json";
 
@@ -81,7 +83,10 @@ pub(super) struct Increment {
     pub(super) format: u32,
     /// Unix time in seconds. In each shard, the increment ends where this second begins.
     pub(super) until: i64,
-    /// The shards, in the order of the backup.
+    /// Shards that are new in this increment, copied while they had no slots.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) new_shards: Vec<ShardCopy>,
+    /// The shards of the manifest, then the new ones of each increment so far.
     pub(super) shards: Vec<LogSegment>,
     /// The functions at its end, if they have changed, in format 1.
     #[serde(default, skip_serializing)]
@@ -150,6 +155,12 @@ fn check_file(digest: &FileDigest) -> anyhow::Result<()> {
     Ok(())
 }
 
+impl ShardCopy {
+    fn files(&self) -> impl Iterator<Item = &FileDigest> {
+        std::iter::once(&self.base).chain(&self.log)
+    }
+}
+
 impl Manifest {
     /// Reads the manifest in this directory, if there is one.
     pub(super) fn read(archive: Archive<'_>) -> anyhow::Result<Option<Manifest>> {
@@ -188,10 +199,9 @@ impl Manifest {
 
     /// All referenced files.
     pub(super) fn files(&self) -> impl Iterator<Item = &FileDigest> {
-        let shards = self.shards.iter();
-        shards
-            .flat_map(|shard| [Some(&shard.base), shard.log.as_ref()])
-            .flatten()
+        self.shards
+            .iter()
+            .flat_map(ShardCopy::files)
             .chain(&self.functions)
             .chain(self.state.values())
     }
@@ -209,6 +219,7 @@ impl Increment {
         self.shards
             .iter()
             .filter_map(|shard| shard.log.as_ref())
+            .chain(self.new_shards.iter().flat_map(ShardCopy::files))
             .chain(&self.functions)
             .chain(self.changes.iter().map(|change| &change.file))
     }
@@ -216,11 +227,19 @@ impl Increment {
     /// Checks that this increment continues shards that end at these offsets.
     pub(super) fn check(&self, ends: &[u64]) -> anyhow::Result<()> {
         ensure!(
-            (1..=FORMAT).contains(&self.format),
-            "its format is {}, and this version reads up to {FORMAT}",
+            (1..=FORMAT_WITH_NEW_SHARDS).contains(&self.format),
+            "its format is {}, and this version reads up to {FORMAT_WITH_NEW_SHARDS}",
             self.format
         );
-        ensure!(self.shards.len() == ends.len(), "it belongs to another cluster");
+        ensure!(
+            self.shards.len() == ends.len() + self.new_shards.len(),
+            "it belongs to another cluster"
+        );
+        ensure!(
+            self.new_shards.iter().all(|shard| shard.slots.is_empty()),
+            "a new shard has slots"
+        );
+        let ends = ends.iter().chain(self.new_shards.iter().map(|shard| &shard.offset));
         for (shard, end) in self.shards.iter().zip(ends) {
             ensure!(
                 shard.from == *end && shard.from <= shard.to,

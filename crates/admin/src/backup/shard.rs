@@ -10,9 +10,10 @@ use slotward_keyspace::EncodingLimits;
 use slotward_rdb::{Event, ReadLimits, Reader};
 use slotward_replication::{Framing, SyncGrant};
 use slotward_resp::info::field;
+use slotward_types::{ReplId, ReplOffset};
 
 use super::archive::{Archive, FileDigest, FileWriter};
-use super::cut::CutPoint;
+use super::cut::{CutPoint, empty_master_point};
 use super::follow::{Follower, Queue};
 use super::link::{LinkError, NodeStream};
 use super::manifest::{ShardCopy, shard_file};
@@ -48,25 +49,52 @@ pub(super) struct CutNotice {
 pub(super) struct Copier<'c> {
     pub(super) access: &'c Access,
     pub(super) archive: Archive<'c>,
+    /// Names the files of the snapshot and of the log up to the cut.
     pub(super) index: usize,
     pub(super) shard: &'c Shard,
-    pub(super) reports: Sender<(usize, Report)>,
-    pub(super) cut_notices: Receiver<CutNotice>,
     pub(super) cancelled: Arc<AtomicBool>,
     pub(super) bar: ProgressBar,
 }
 
+/// A stored snapshot, and the link on which its log follows.
+struct Snapshot {
+    link: NodeStream,
+    /// The bytes of the log that have been received, but not stored.
+    buffered: Vec<u8>,
+    source: String,
+    id: ReplId,
+    offset: ReplOffset,
+    file: FileDigest,
+    database: Option<u16>,
+}
+
 impl Copier<'_> {
-    /// Runs to completion and reports any failure.
-    pub(super) fn run(mut self) {
-        if let Err(error) = self.copy() {
-            self.send_report(Report::Failed(error));
+    /// Copies a shard of the base backup. Runs to completion and reports any failure.
+    pub(super) fn run(self, reports: &Sender<(usize, Report)>, cut_notices: &Receiver<CutNotice>) {
+        // The receiver is gone if the backup was cancelled.
+        let send = |report| _ = reports.send((self.index, report));
+        let copy = || {
+            let mut snapshot = self.store_snapshot(|| send(Report::Started))?;
+            let CutNotice { point, claim, queue } = wait_for_cut(cut_notices, &mut snapshot)?;
+            send(Report::Copied(Box::new(self.store_until(point, claim, &mut snapshot)?)));
+            if let Some(queue) = queue {
+                Follower::new(&self, &queue, self.index, snapshot.link, point)
+                    .run(snapshot.buffered);
+            }
+            anyhow::Ok(())
+        };
+        if let Err(error) = copy() {
+            send(Report::Failed(error));
         }
     }
 
-    fn send_report(&self, report: Report) {
-        // The receiver is gone if the backup was cancelled.
-        let _ignored = self.reports.send((self.index, report));
+    /// Adds a master without slots to a running chain, and follows it. A failure leaves the chain as it is.
+    pub(super) fn join(self, queue: &Queue) -> anyhow::Result<()> {
+        let mut snapshot = self.store_snapshot(|| ())?;
+        let point = empty_master_point(&mut self.access.connect(&self.shard.master)?)?;
+        let index = queue.add_shard(self.store_until(point, Claim::default(), &mut snapshot)?);
+        Follower::new(&self, queue, index, snapshot.link, point).run(snapshot.buffered);
+        Ok(())
     }
 
     fn create_file(&self, kind: &str, bytes: u64) -> anyhow::Result<FileWriter> {
@@ -84,13 +112,13 @@ impl Copier<'_> {
         used.unwrap_or_default().saturating_mul(2)
     }
 
-    fn copy(&mut self) -> anyhow::Result<()> {
+    fn store_snapshot(&self, on_start: impl FnOnce()) -> anyhow::Result<Snapshot> {
         let source = self.access.best_source(self.shard);
         let (mut link, granted) = NodeStream::open(self.access, &source, None, &self.cancelled)?;
         let SyncGrant::Full { id, offset, framing } = granted else {
             bail!("{source} did not grant a full sync");
         };
-        self.send_report(Report::Started);
+        on_start();
         if let Framing::Length(bytes) = framing {
             self.bar.set_length(bytes);
         }
@@ -110,51 +138,44 @@ impl Copier<'_> {
             base.write_all(bytes).context("cannot write the data set")
         })?;
         validator.map_or(Ok(()), SnapshotValidator::finish)?;
-        let base = base.finish()?;
-        let mut buffered = Vec::new();
-        let CutNotice { point, claim, queue } = self.wait_for_cut(&mut link, &mut buffered)?;
+        let file = base.finish()?;
+        Ok(Snapshot {
+            link,
+            buffered: Vec::new(),
+            source,
+            id,
+            offset,
+            file,
+            database: database_of(&head),
+        })
+    }
+
+    /// Stores the log from the snapshot to the cut.
+    fn store_until(
+        &self,
+        point: CutPoint,
+        claim: Claim,
+        snapshot: &mut Snapshot,
+    ) -> anyhow::Result<ShardCopy> {
         ensure!(
-            point.repl_id == id && point.offset >= offset,
+            point.repl_id == snapshot.id && point.offset >= snapshot.offset,
             LinkError::Broken(std::io::Error::other("the shard has changed its master"))
         );
-        let bytes = usize::try_from(point.offset.0 - offset.0)?;
-        let log = self.store_log(bytes, &mut link, &mut buffered)?;
-        let database = database_of(&head);
-        self.send_report(Report::Copied(Box::new(ShardCopy {
+        let bytes = usize::try_from(point.offset.0 - snapshot.offset.0)?;
+        let log = self.store_log(bytes, &mut snapshot.link, &mut snapshot.buffered)?;
+        Ok(ShardCopy {
             slots: claim.owned.into(),
             importing: claim.importing,
             master: self.shard.master.clone(),
-            source,
-            history: id.to_string(),
-            base,
-            base_offset: offset.0,
-            database,
+            source: snapshot.source.clone(),
+            history: snapshot.id.to_string(),
+            base: snapshot.file.clone(),
+            base_offset: snapshot.offset.0,
+            database: snapshot.database,
             log,
             offset: point.offset.0,
             clock_ms: point.clock_ms,
-        })));
-        if let Some(queue) = queue {
-            Follower::new(self, &queue, link, point).run(buffered);
-        }
-        Ok(())
-    }
-
-    /// Waits for the cut while keeping the link alive.
-    fn wait_for_cut(
-        &self,
-        link: &mut NodeStream,
-        buffered: &mut Vec<u8>,
-    ) -> anyhow::Result<CutNotice> {
-        loop {
-            match self.cut_notices.try_recv() {
-                Ok(cut) => return Ok(cut),
-                Err(TryRecvError::Disconnected) => return Err(LinkError::Cancelled.into()),
-                Err(TryRecvError::Empty) if buffered.len() < READ_AHEAD_BYTES_MAX => {
-                    buffered.extend(link.stream()?);
-                }
-                Err(TryRecvError::Empty) => link.wait()?,
-            }
-        }
+        })
     }
 
     /// Stores the next `bytes` bytes of the stream. Any excess remains in `buffered`.
@@ -178,6 +199,24 @@ impl Copier<'_> {
                 return log.finish().map(Some);
             }
             *buffered = link.stream()?;
+        }
+    }
+}
+
+/// Waits for the cut while keeping the link alive.
+fn wait_for_cut(
+    cut_notices: &Receiver<CutNotice>,
+    snapshot: &mut Snapshot,
+) -> anyhow::Result<CutNotice> {
+    let Snapshot { link, buffered, .. } = snapshot;
+    loop {
+        match cut_notices.try_recv() {
+            Ok(cut) => return Ok(cut),
+            Err(TryRecvError::Disconnected) => return Err(LinkError::Cancelled.into()),
+            Err(TryRecvError::Empty) if buffered.len() < READ_AHEAD_BYTES_MAX => {
+                buffered.extend(link.stream()?);
+            }
+            Err(TryRecvError::Empty) => link.wait()?,
         }
     }
 }

@@ -166,21 +166,21 @@ impl<'a> Attempt<'a> {
         })
     }
 
-    /// The shards with slots or keys. Empty masters are followed, too: they may get slots.
-    fn topology(&self, with_empty: bool) -> anyhow::Result<Topology> {
+    /// The shards with slots or keys. With `--follow`, empty masters are added after the cut.
+    fn topology(&self) -> anyhow::Result<Topology> {
         let mut pool = Pool::new(self.access);
         let mut topology = pool.topology()?;
         topology.shards.retain(|shard| {
             !shard.slots.is_empty()
                 || pool
                     .with(&shard.master, |client| client.text(&["INFO", "keyspace"]))
-                    .is_ok_and(|info| with_empty || info.contains("keys="))
+                    .is_ok_and(|info| info.contains("keys="))
         });
         Ok(topology)
     }
 
     fn take_backup(&mut self) -> anyhow::Result<()> {
-        let topology = self.topology(self.options.follow)?;
+        let topology = self.topology()?;
         let server = self.server_version(&topology.shards[0].master)?;
         ensure!(
             !self.options.follow || server.starts_with("slotward"),
@@ -204,12 +204,10 @@ impl<'a> Attempt<'a> {
                     archive: self.archive,
                     index,
                     shard,
-                    reports,
-                    cut_notices,
                     cancelled,
                     bar,
                 };
-                scope.spawn(move || copier.run());
+                scope.spawn(move || copier.run(&reports, &cut_notices));
             }
             drop(sender);
             self.coordinate(scope, &topology, &copiers, server)
@@ -232,7 +230,7 @@ impl<'a> Attempt<'a> {
         let mut pool = Pool::new(self.access);
         // A master keeps a log once it has a reader. Every second after the cut needs a time mark.
         for master in masters.iter().filter(|_| self.options.follow) {
-            pool.with(master, request_marks)?;
+            pool.with(master, |client| request_marks(client, &[]))?;
         }
         let cut = cut(self.access, &masters, topology.is_cluster)?;
         warn_of_region_lag(&mut pool, &masters);
@@ -242,16 +240,13 @@ impl<'a> Attempt<'a> {
             server.starts_with("slotward"),
         )?;
         ensure!(
-            self.topology(false)?
-                .shards
-                .iter()
-                .all(|shard| masters.contains(&shard.master.as_str())),
+            self.topology()?.shards.iter().all(|shard| masters.contains(&shard.master.as_str())),
             LinkError::Broken(std::io::Error::other("slots have changed their master"))
         );
         let queue =
             self.options.follow.then(|| Arc::new(Queue::new(&cut, topology, self.options.every)));
         if let Some(queue) = queue.clone() {
-            let monitor = Monitor::new(self.access, &cut, state.clone());
+            let monitor = Monitor::new(self.access, self.archive, &cut, state.clone());
             let cancelled = Arc::clone(&copiers.cancelled);
             scope.spawn(move || monitor.run(&queue, &cancelled));
         }

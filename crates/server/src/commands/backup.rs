@@ -15,9 +15,11 @@ use crate::node::Node;
 use crate::platform::clock;
 
 /// Enables timestamps in the replication log for the given time. Replies with a lower bound of the
-/// timestamp just written.
+/// timestamp just written. Further arguments name the masters without slots that the caller follows.
 pub(super) fn times(call: &mut NodeCall<'_>) -> CommandResult {
     let seconds = u64::try_from(call.int(2)?).map_err(|_| CmdError::NotAnInteger)?;
+    let empty_masters = (3..call.argv.len()).map(|at| call.text(at).parse().ok());
+    let empty_masters = empty_masters.collect::<Option<_>>().ok_or(CmdError::Syntax)?;
     let node = call.node;
     let role = node.role.load();
     if !role.is_master() || !node.role.holds_lease(role) || !node.replication.is_propagating() {
@@ -25,6 +27,7 @@ pub(super) fn times(call: &mut NodeCall<'_>) -> CommandResult {
             "ERR This node is not currently writing to its replication log",
         ));
     }
+    node.persistence.backups.on_report(call.conn.client.id, clock::boot_now(), empty_masters);
     let now = clock::unix_now();
     node.replication.enable_timestamps_for(now, Millis(seconds.min(3600) * 1000));
     call.reply.integer(now.0 / 1000);

@@ -370,9 +370,9 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
         NodeCommand::new(
             subcommand(
                 "times",
-                3,
+                -3,
                 "Enables timestamps in a master's replication log for the given time, for `slotward backup --follow`.",
-                &[Arg::integer("seconds")],
+                &[Arg::integer("seconds"), Arg::string("node-id").optional().multiple()],
             ),
             Handler::Immediate(super::backup::times),
         ),

@@ -24,6 +24,7 @@ use crate::persistence::aof::Aof;
 use crate::persistence::loading::Loading;
 use crate::persistence::saves::Saves;
 use crate::platform::lazy_free::LazyFree;
+use crate::services::backups::Backups;
 use crate::services::balance::WorkerLoad;
 use crate::services::cached_sockets::CachedSockets;
 use crate::services::defrag::DefragState;
@@ -140,6 +141,8 @@ pub(crate) struct Persistence {
     pub(crate) pressure: Arc<Pressure>,
     /// Time of the last backup reported to this node, in Unix seconds; 0 if none.
     pub(crate) last_backup_s: AtomicU64,
+    /// The continuous backups that are running.
+    pub(crate) backups: Backups,
 }
 
 impl Persistence {
@@ -152,6 +155,7 @@ impl Persistence {
             disk: DiskHealth::default(),
             pressure: Arc::default(),
             last_backup_s: AtomicU64::new(0),
+            backups: Backups::default(),
         }
     }
 }

@@ -1,6 +1,7 @@
 //! Stateful subsystems of a node, such as ACLs, pub/sub, statistics and client tracking.
 
 pub(crate) mod acl;
+pub(crate) mod backups;
 pub(crate) mod balance;
 pub(crate) mod cached_sockets;
 pub(crate) mod client_buffers;

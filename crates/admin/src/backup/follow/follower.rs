@@ -1,4 +1,4 @@
-//! Splits one shard's log into segments, and resumes it after a failover.
+//! Splits one shard's log into segments, resumes it after a failover, and retires a shard that has left.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -8,7 +8,7 @@ use slotward_replication::{Resume, StreamParser, SyncGrant, Unit};
 use slotward_resp::info::field;
 use slotward_types::slot_of;
 
-use super::{PendingSegment, QUEUE_BYTES_MAX, Queue, replication_ids};
+use super::{PendingSegment, QUEUE_BYTES_MAX, Queue, State, replication_ids};
 use crate::backup::STREAM_LIMITS;
 use crate::backup::archive::FileWriter;
 use crate::backup::cut::CutPoint;
@@ -39,20 +39,24 @@ impl<'a> Follower<'a> {
     pub(in crate::backup) fn new(
         copier: &'a Copier<'a>,
         queue: &'a Queue,
+        index: usize,
         link: NodeStream,
         point: CutPoint,
     ) -> Follower<'a> {
         let second = point.clock_ms.div_euclid(1000);
+        let state = queue.state.lock();
+        let number = state.shards[index].first_number;
         let segmenter = Segmenter {
             copier,
             queue,
-            log_bytes_max: SEGMENT_BYTES_MAX
-                .min(QUEUE_BYTES_MAX / 8 / queue.state.lock().segments.len()),
+            index,
+            is_added: state.shards[index].new_copy.is_some(),
+            log_bytes_max: SEGMENT_BYTES_MAX.min(QUEUE_BYTES_MAX / 8 / state.shards.len()),
             loss_detector: LossDetector::new(second),
             claim: None,
             second,
-            closed_until: second,
-            number: 1,
+            closed_until: queue.end_of(number - 1),
+            number,
             segment: LogSegment {
                 from: point.offset.0,
                 to: point.offset.0,
@@ -92,6 +96,9 @@ impl<'a> Follower<'a> {
             if self.segmenter.second >= queue.end_second() {
                 return self.segmenter.finish();
             }
+            if self.segmenter.retire()? {
+                return Ok(());
+            }
             if !std::mem::take(&mut bytes).is_empty() {
                 last_received = Instant::now();
             }
@@ -101,27 +108,38 @@ impl<'a> Follower<'a> {
                     bytes = more
                 }
                 _ => match self.reconnect() {
-                    Ok(link) => (self.link, last_received) = (link, Instant::now()),
+                    Ok(Some(link)) => (self.link, last_received) = (link, Instant::now()),
+                    Ok(None) => {}
                     Err(error) => queue.end_at(self.segmenter.second, Some(error)),
                 },
             }
         }
     }
 
-    /// Continues at the received offset, with whichever node has the history.
-    fn reconnect(&mut self) -> anyhow::Result<NodeStream> {
-        let (Segmenter { copier, queue, .. }, started) = (&self.segmenter, Instant::now());
-        let shard = copier.index + 1;
+    /// Continues at the received offset, with whichever node has the history. Returns `None` if
+    /// the shard can be retired instead.
+    fn reconnect(&mut self) -> anyhow::Result<Option<NodeStream>> {
+        let (Segmenter { copier, queue, index, .. }, started) = (&self.segmenter, Instant::now());
+        let shard = index + 1;
         let mut failed_at = started;
         loop {
+            let state = queue.state.lock();
+            if self.segmenter.has_handed_over(&state) {
+                if state.shards[*index].is_gone {
+                    return Ok(None);
+                }
+                // No data are at stake, so the monitor has time to notice.
+                failed_at = Instant::now();
+            }
+            drop(state);
             let must_give_up = started.elapsed() > RECONNECT_TIMEOUT
                 || queue.is_ending()
                 || copier.cancelled.load(Ordering::Relaxed);
             match self.resume() {
                 Ok(Some((link, SyncGrant::Continue { id }))) => {
                     self.received.id = id.unwrap_or(self.received.id);
-                    queue.state.lock().repl_ids.insert(self.received.id.to_string());
-                    return Ok(link);
+                    queue.state.lock().repl_ids.insert(self.received.id.to_string(), *index);
+                    return Ok(Some(link));
                 }
                 Ok(Some(_)) => bail!(
                     "the log of shard {shard} does not continue where the backup ends (repl-backlog-size)"
@@ -177,6 +195,10 @@ impl<'a> Follower<'a> {
 struct Segmenter<'a> {
     copier: &'a Copier<'a>,
     queue: &'a Queue,
+    /// The shard's position in the increments.
+    index: usize,
+    /// Whether the shard was added after the cut.
+    is_added: bool,
     log_bytes_max: usize,
     loss_detector: LossDetector,
     claim: Option<Claim>,
@@ -205,11 +227,12 @@ impl Segmenter<'_> {
                 .as_ref()
                 .is_none_or(|old| old.owned != new.owned || old.importing != new.importing)
         {
+            self.queue.state.lock().claims.push(new.clone());
             self.segment.claims.push(self.claim.insert(new).clone());
         }
         if let Some(second) = unit.timestamp_s {
             self.second = self.second.max(second);
-            self.queue.state.lock().reports_slots[self.copier.index] = Some(self.claim.is_some());
+            self.queue.state.lock().shards[self.index].reports_slots = Some(self.claim.is_some());
         }
         // The clock may have crossed several segment boundaries at once.
         while self.second >= self.next_end() {
@@ -219,7 +242,7 @@ impl Segmenter<'_> {
     }
 
     fn next_end(&self) -> i64 {
-        self.queue.first_end + i64::from(self.number - 1) * self.queue.period
+        self.queue.end_of(self.number)
     }
 
     /// Whether `unit` deletes keys that another shard now owns, which is not data loss.
@@ -231,7 +254,7 @@ impl Segmenter<'_> {
 
     fn append(&mut self, bytes: &[u8]) -> anyhow::Result<()> {
         if self.file.is_none() && self.log.len() + bytes.len() > self.log_bytes_max {
-            let name = shard_file(Some(self.number), self.copier.index, "aof");
+            let name = shard_file(Some(self.number), self.index, "aof");
             self.file
                 .insert(self.copier.archive.create(&name, 0)?)
                 .write_all(&std::mem::take(&mut self.log))?;
@@ -258,9 +281,47 @@ impl Segmenter<'_> {
         let log =
             if std::mem::take(&mut self.has_commands) { self.log.clone() } else { Vec::new() };
         self.log.clear();
-        self.queue.push(self.copier.index, PendingSegment { until, segment, log });
+        self.queue.push(self.index, PendingSegment { until, segment, log });
         (self.closed_until, self.number) = (until, self.number + 1);
         self.queue.check_capacity()
+    }
+
+    /// Whether a restore to any later second needs nothing from this shard. A removal may end its log
+    /// before it reports the loss of its slots, so the claims of their new owners count too.
+    fn has_handed_over(&self, state: &State) -> bool {
+        // A log that lags may have yet to report slots.
+        if self.second < state.shards[self.index].had_slots_at {
+            return false;
+        }
+        let Some(own) = &self.claim else { return self.is_added };
+        let mut slots = own.owned.clone();
+        slots.extend(&own.importing);
+        let newer =
+            state.claims.iter().filter(|it| it.version > own.version && it.second <= self.second);
+        newer.for_each(|claim| slots.remove(&claim.owned));
+        slots.is_empty()
+    }
+
+    /// Ends the shard's log if it has left the cluster with all slots handed over. Returns whether it did.
+    fn retire(&mut self) -> anyhow::Result<bool> {
+        let mut state = self.queue.state.lock();
+        if !state.shards[self.index].is_gone || !self.has_handed_over(&state) {
+            return Ok(false);
+        }
+        // If its master returns, the monitor must treat it as new.
+        state.repl_ids.retain(|_, index| *index != self.index);
+        state.shards[self.index].reports_slots = Some(true);
+        drop(state);
+        let version = self.claim.as_ref().map_or(0, |claim| claim.version);
+        self.segment.claims.push(Claim {
+            offset: self.segment.to,
+            second: self.second,
+            version,
+            ..Claim::default()
+        });
+        self.close(self.next_end())?;
+        self.queue.state.lock().shards[self.index].placeholder = Some(self.segment.clone());
+        Ok(true)
     }
 
     fn finish(&mut self) -> anyhow::Result<()> {

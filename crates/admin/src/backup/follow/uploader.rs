@@ -9,7 +9,8 @@ use jiff::Timestamp;
 use super::{PendingSegment, Queue};
 use crate::backup::archive::Archive;
 use crate::backup::manifest::{
-    Change, FORMAT, HEAD, Head, Increment, MANIFEST, Manifest, increment_name, shard_file,
+    Change, FORMAT, FORMAT_WITH_NEW_SHARDS, HEAD, Head, Increment, MANIFEST, Manifest, ShardCopy,
+    increment_name, shard_file,
 };
 use crate::backup::pool::Pool;
 use crate::backup::{losses, report, warn};
@@ -21,6 +22,12 @@ const RETRY_DELAY: Duration = Duration::from_secs(2);
 const END_TIMEOUT: Duration = Duration::from_secs(30);
 /// Interval between repeated warnings.
 const WARN_INTERVAL: Duration = Duration::from_secs(60);
+
+struct PendingIncrement {
+    until: i64,
+    new_shards: Vec<ShardCopy>,
+    segments: Vec<PendingSegment>,
+}
 
 pub(in crate::backup) struct Uploader<'a> {
     archive: Archive<'a>,
@@ -52,8 +59,8 @@ impl<'a> Uploader<'a> {
             if stop::is_requested() {
                 self.queue.end_at((self.queue.now_ms() + 500) / 1000 + 1, None);
             }
-            if let Some((until, segments)) = self.next_segments() {
-                self.upload(until, segments)?;
+            if let Some(pending) = self.next_increment() {
+                self.upload(pending)?;
                 last_progress = Instant::now();
             } else {
                 ensure!(
@@ -67,28 +74,43 @@ impl<'a> Uploader<'a> {
         self.queue.state.lock().failure.take().map_or(Ok(()), Err)
     }
 
-    /// Returns the next increment's segments, once every shard has one and its end is verified.
-    fn next_segments(&self) -> Option<(i64, Vec<PendingSegment>)> {
-        let mut state = self.queue.state.lock();
-        let until = state.segments.iter().try_fold(state.end_second, |until, segments| {
-            Some(until.min(segments.front()?.until))
+    /// Returns the next increment, once every shard has its segment and its end is verified.
+    fn next_increment(&self) -> Option<PendingIncrement> {
+        let state = &mut *self.queue.state.lock();
+        let count =
+            state.shards.iter().take_while(|it| it.first_number <= state.next_number).count();
+        let shards = &mut state.shards[..count];
+        let until = shards.iter().try_fold(state.end_second, |until, shard| {
+            match shard.segments.front() {
+                Some(segment) => Some(until.min(segment.until)),
+                None => shard.placeholder.is_some().then_some(until),
+            }
         })?;
         if until > state.verified_until || until <= self.until {
             return None;
         }
-        let segments: Vec<PendingSegment> =
-            state.segments.iter_mut().filter_map(std::collections::VecDeque::pop_front).collect();
-        state.bytes -= segments.iter().map(PendingSegment::memory).sum::<usize>();
-        Some((until, segments))
+        let mut pending = PendingIncrement { until, new_shards: Vec::new(), segments: Vec::new() };
+        for shard in shards {
+            pending.new_shards.extend(shard.new_copy.take());
+            let queued = shard.segments.pop_front().inspect(|it| state.bytes -= it.memory());
+            let placeholder = || {
+                Some(PendingSegment { until, segment: shard.placeholder.clone()?, log: Vec::new() })
+            };
+            pending.segments.extend(queued.or_else(placeholder));
+        }
+        state.next_number += 1;
+        Some(pending)
     }
 
-    fn upload(&mut self, until: i64, mut segments: Vec<PendingSegment>) -> anyhow::Result<()> {
+    fn upload(&mut self, pending: PendingIncrement) -> anyhow::Result<()> {
+        let PendingIncrement { until, new_shards, mut segments } = pending;
         let archive = self.archive;
         let number = self.head.number + 1;
         Self::retry(|| upload_logs(archive, number, &mut segments))?;
         let increment = Increment {
-            format: FORMAT,
+            format: if new_shards.is_empty() { FORMAT } else { FORMAT_WITH_NEW_SHARDS },
             until,
+            new_shards,
             shards: segments.into_iter().map(|shard| shard.segment).collect(),
             functions: None,
             changes: self.upload_changes(number, until)?,
@@ -136,7 +158,9 @@ impl<'a> Uploader<'a> {
     /// the uploads.
     fn announce(&mut self) {
         let state = self.queue.state.lock();
-        if state.segments[0].is_empty() || self.until >= state.end_second {
+        let is_last =
+            state.shards.iter().any(|it| it.placeholder.is_none() && it.segments.is_empty());
+        if is_last || self.until >= state.end_second {
             let topology = state.topology.clone();
             drop(state);
             self.pool.report_backup_time(&topology, self.until);

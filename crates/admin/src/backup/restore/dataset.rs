@@ -190,7 +190,7 @@ fn replay(
     modules: &ModuleOptions,
 ) -> anyhow::Result<PathBuf> {
     let folder = &scratch.work_folder()?;
-    let shard = &plan.manifest.shards[part.shard];
+    let shard = plan.shards()[part.shard];
     let logs = plan.logs(part);
     let log_folder = folder.join("appendonlydir");
     fs::create_dir(&log_folder)?;

@@ -9,7 +9,7 @@ use crate::backup::archive::{Archive, FileDigest};
 use crate::backup::catalog;
 use crate::backup::chain::Chain;
 use crate::backup::encryption::Keys;
-use crate::backup::manifest::{Increment, MANIFEST, Manifest};
+use crate::backup::manifest::{Increment, MANIFEST, Manifest, ShardCopy};
 use crate::backup::ownership::{self, Claim, SlotSource};
 use crate::backup::removal::MARKER;
 use crate::backup::state::Kind;
@@ -117,16 +117,25 @@ impl<'a> Plan<'a> {
         Some(second) < self.second
     }
 
+    /// The shards of the base backup, then those that were added later.
+    pub(super) fn shards(&self) -> Vec<&ShardCopy> {
+        let added = self.increments.iter().flat_map(|increment| &increment.new_shards);
+        self.manifest.shards.iter().chain(added).collect()
+    }
+
     pub(super) fn slot_sources(&self) -> anyhow::Result<Vec<SlotSource>> {
         let mut claims = Vec::new();
-        for (index, shard) in self.manifest.shards.iter().enumerate() {
+        for (index, shard) in self.shards().into_iter().enumerate() {
             let mut owned = SlotRanges::new();
             shard.slots.iter().try_for_each(|(first, last)| owned.insert_range(*first, *last))?;
-            let later =
-                self.increments.iter().flat_map(|increment| &increment.shards[index].claims);
+            let segments =
+                self.increments.iter().filter_map(|increment| increment.shards.get(index));
+            let later = segments.flat_map(|segment| &segment.claims);
             // Version 0.2 logs do not record the start of an import.
-            let is_unknown =
-                self.manifest.is_cluster && self.second.is_some() && later.clone().next().is_none();
+            let is_unknown = self.manifest.is_cluster
+                && index < self.manifest.shards.len()
+                && self.second.is_some()
+                && later.clone().next().is_none();
             let importing = if is_unknown { SlotRanges::full() } else { shard.importing.clone() };
             let later = later.filter(|claim| self.includes(claim.second)).cloned();
             claims.push(
@@ -141,10 +150,9 @@ impl<'a> Plan<'a> {
     /// Returns the logs to replay on a slot source's snapshot, in order.
     pub(super) fn logs(&self, source: &SlotSource) -> Vec<(&FileDigest, Extent)> {
         const ALL: Extent = Extent::Bytes(u64::MAX);
-        let mut logs =
-            Vec::from_iter(self.manifest.shards[source.shard].log.iter().map(|log| (log, ALL)));
+        let mut logs = Vec::from_iter(self.shards()[source.shard].log.iter().map(|log| (log, ALL)));
         for increment in &self.increments {
-            let segment = &increment.shards[source.shard];
+            let Some(segment) = increment.shards.get(source.shard) else { continue };
             let extent = match (source.end, self.second) {
                 (Some(end), _) => Extent::Bytes(end.saturating_sub(segment.from)),
                 (None, Some(second)) if second <= increment.until => Extent::UntilSecond(second),

@@ -35,6 +35,8 @@ const CHUNK_BYTES: usize = 256 << 10;
 const IO_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum sleep before the rate limit is read again.
 const THROTTLE_SLEEP_MAX: Duration = Duration::from_millis(50);
+/// How long a new master's first slots wait for backups. One that is stuck must not prevent scaling.
+const BACKUP_TIMEOUT: Duration = Duration::from_secs(15);
 /// Maximum size of a reply from the target.
 const REPLY_BYTES_MAX: usize = 4096;
 
@@ -101,12 +103,32 @@ async fn count_keys(worker: &Worker, slots: &[Slot]) -> u64 {
     keys
 }
 
+/// Waits until the running backups follow the target, if these are its first slots.
+async fn wait_for_backups(node: &Node, job: &Job) {
+    let target = job.to.node;
+    let is_new = || {
+        let map = node.cluster.slot_map.load();
+        map.topology().shard_of(target).is_some_and(|shard| shard.slots.is_empty())
+    };
+    let started = Instant::now();
+    while is_new() && !node.persistence.backups.all_follow(target, clock::boot_now()) {
+        let id = job.key.id;
+        if started.elapsed() > BACKUP_TIMEOUT {
+            tracing::warn!("slot move {id}: a backup does not follow the target, and gets a gap");
+            return;
+        }
+        node.cluster.moves.notify(MoveEvent::CopyProgress { id, attempt: job.attempt });
+        tokio::time::sleep(super::TICK).await;
+    }
+}
+
 async fn send_slots(
     worker: &Worker,
     job: &Job,
     end_rx: watch::Receiver<Option<ReplOffset>>,
 ) -> anyhow::Result<Infallible> {
     let node = &worker.node;
+    wait_for_backups(node, job).await;
     let link = TargetConnection::open(node, job).await?;
     let slots: Arc<[Slot]> = job.slots.slots().collect();
     let progress =
