@@ -8,6 +8,7 @@ import shutil
 import pytest
 import yaml
 
+from support import harness
 from support.chart import CHART, SECRET, helm, merged, needs_helm, render, shared_values
 from support.harness import ROOT
 from support.pages import blocks, commands
@@ -91,6 +92,34 @@ def test_another_number_of_pods_restarts_none():
         return {key: one["spec"]["template"] for key, one in render(*values).items() if key[0] == "StatefulSet"}
     assert templates() == templates({"masters": 9, "replicas": 3, "sentinels": {"count": 7}})
     assert templates() != templates({"settings": {"hz": 20}})
+
+
+def mounted_settings(pod, objects):
+    """The files that the kubelet puts in /etc/slotward, while the cluster holds `objects`."""
+    volume, = (one for one in pod["spec"]["volumes"] if one["name"] == "settings")
+    if "configMap" in volume:
+        return objects["ConfigMap", volume["configMap"]["name"]]["data"]
+    return {item["path"]: pod["metadata"]["annotations"][item["fieldRef"]["fieldPath"].split("'")[1]]
+            for item in volume["downwardAPI"]["items"]}
+
+
+@needs_helm
+def test_a_container_that_restarts_after_a_failed_update_has_its_old_settings(tmp_path):
+    bad = {"loglevel": "loud"}
+    before, after = render({"settings": {"hz": 20}}), render({"settings": bad, "sentinels": {"settings": bad}})
+    for component, file in [("sentinel", "sentinel.conf"), ("node", "slotward.conf")]:
+        old, new = (one["StatefulSet", f"prod-slotward-{component}"]["spec"]["template"] for one in (before, after))
+        assert "loud" in mounted_settings(new, after)[file]
+        assert mounted_settings(old, after)[file] == before["ConfigMap", "prod-slotward"]["data"][file]
+    (path := tmp_path / file).write_text(mounted_settings(old, after)[file])
+    port = harness.free_port()
+    elsewhere = ["--port", port, "--bind", harness.HOST, "--http-port", 0, "--sentinels", "", "--cluster-enabled", "no"]
+    node = harness.Process([harness.BINARY, "server", path, *elsewhere, "--dir", tmp_path], port, tmp_path)
+    try:
+        node.start()
+        assert node.client().config_get("hz") == {"hz": "20"}
+    finally:
+        node.kill()
 
 
 @needs_helm

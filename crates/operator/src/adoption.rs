@@ -8,6 +8,7 @@ use crate::api::{MANAGER, SERVICE, STATEFUL_SET, annotation, controller, items, 
 use crate::inventory::Inventory;
 use crate::objects::check_owner;
 use crate::resource::{Cluster, Component, Invalid, Mode};
+use crate::template;
 
 pub(crate) const ANNOTATION: &str = "slotward.dev/adopt";
 
@@ -49,12 +50,13 @@ pub(crate) fn check_release(
         return Ok(());
     }
     let differs = |what: &str| Invalid(format!("cannot adopt: {what} must match the release"));
-    let config = &inventory.config;
     let nodes = inventory.set(Component::Node).ok_or_else(|| differs("the name"))?;
-    let is_cluster =
-        text(&config["data"]["slotward.conf"]).lines().any(|line| line == "cluster-enabled yes");
+    // Charts up to 0.4.0 have the settings only in the ConfigMap.
+    let settings = template::settings(&nodes["spec"]["template"])
+        .unwrap_or_else(|| text(&inventory.config["data"]["slotward.conf"]));
+    let is_cluster = settings.lines().any(|line| line == "cluster-enabled yes");
     ensure!(is_cluster == (cluster.spec.mode == Mode::Cluster), differs("mode"));
-    let has_proxy = text(&config["data"]["slotward.conf"]).contains("proxy-port ");
+    let has_proxy = settings.contains("proxy-port ");
     ensure!(!has_proxy || cluster.spec.master_service.enabled, differs("masterService"));
     let volumes = items(&nodes["spec"]["template"]["spec"]["volumes"]);
     for (volume, is_wanted) in [

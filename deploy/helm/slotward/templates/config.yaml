@@ -1,15 +1,10 @@
-{{- include "slotward.check" . }}
+{{- /* The configuration files, as `data` of a YAML document. */}}
+{{- define "slotward.config" }}
 {{- $settings := deepCopy .Values.settings }}
 {{- $limit := dig "limits" "memory" "" .Values.resources }}
 {{- if and $limit (not (hasKey $settings "maxmemory")) }}
 {{- $_ := set $settings "maxmemory" (div (mul (include "slotward.bytes" $limit | int64) .Values.maxmemoryPercent) 100 | toString) }}
 {{- end }}
-apiVersion: v1
-kind: ConfigMap
-metadata:
-  name: {{ include "slotward.fullname" . }}
-  labels: {{- include "slotward.labels" . | nindent 4 }}
-  annotations: {slotward.dev/restore: {{ include "slotward.restoreId" . | quote }}}
 data:
   slotward.conf: |
     {{- include "slotward.ports" (dict "root" . "port" 6379) | trim | nindent 4 }}
@@ -39,3 +34,25 @@ data:
     {{- include "slotward.ports" (dict "root" . "port" 26379) | trim | nindent 4 }}
     seeds {{ include "slotward.sentinels" . }}
     {{- include "slotward.settings" .Values.sentinels.settings | trim | nindent 4 }}
+{{- end }}
+{{- include "slotward.check" . }}
+{{- $name := include "slotward.fullname" . }}
+{{- $files := (include "slotward.config" . | fromYaml).data }}
+{{- /* Pods of charts up to 0.4.0 mount this ConfigMap, so their file stays as it is until a rollout has replaced them. */}}
+{{- $installed := lookup "v1" "ConfigMap" .Release.Namespace $name }}
+{{- range $component, $file := dict "node" "slotward.conf" "sentinel" "sentinel.conf" }}
+{{- with lookup "apps/v1" "StatefulSet" $.Release.Namespace (printf "%s-%s" $name $component) }}
+{{- $isOldChart := not (dig "spec" "template" "metadata" "annotations" "slotward.dev/settings" "" .) }}
+{{- if or $isOldChart (ne (dig "status" "currentRevision" "" .) (dig "status" "updateRevision" "" .)) }}
+{{- $_ := set $files $file (dig "data" $file (get $files $file) $installed) }}
+{{- end }}
+{{- end }}
+{{- end }}
+# A record of the release's mode and restore. Pods read their settings from their own annotation.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: {{ $name }}
+  labels: {{- include "slotward.labels" . | nindent 4 }}
+  annotations: {slotward.dev/restore: {{ include "slotward.restoreId" . | quote }}}
+data: {{- toYaml $files | nindent 2 }}

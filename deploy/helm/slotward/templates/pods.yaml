@@ -1,6 +1,6 @@
 {{- $name := include "slotward.fullname" . }}
 {{- $domain := include "slotward.domain" . }}
-{{- $config := include (print $.Template.BasePath "/config.yaml") . | fromYaml }}
+{{- $config := include "slotward.config" . | fromYaml }}
 {{- $node := dict "component" "node" "program" "redis-server" "file" "slotward.conf" "portName" "redis" "port" 6379
       "count" (include "slotward.nodeCount" .) "resources" .Values.resources "storage" .Values.storage
       "graceSeconds" .Values.terminationGracePeriodSeconds }}
@@ -39,8 +39,9 @@ spec:
         app.kubernetes.io/component: {{ .component }}
         {{- with $.Values.podLabels }}{{ toYaml . | nindent 8 }}{{ end }}
       annotations:
-        # The pod template does not depend on the node count, so scaling restarts no pods.
-        checksum/settings: {{ index $config.data .file | sha256sum | trunc 16 | quote }}
+        # The configuration file is part of the pod, so a container that restarts during an update reads the settings
+        # that it had. It does not depend on the node count, so scaling restarts no pods.
+        slotward.dev/settings: {{ index $config.data .file | toJson }}
         {{- with $.Values.podAnnotations }}{{ toYaml . | nindent 8 }}{{ end }}
     spec:
       {{- include "slotward.pod" $ | nindent 6 }}
@@ -93,7 +94,9 @@ spec:
             {{- include "slotward.secretMounts" $ | trim | nindent 12 }}
       volumes:
         - name: settings
-          configMap: {name: {{ $name }}}
+          downwardAPI:
+            items:
+              - {path: {{ .file }}, fieldRef: {fieldPath: "metadata.annotations['slotward.dev/settings']"}}
         - name: tmp
           emptyDir: {}
         {{- if $hasTier }}
