@@ -73,6 +73,20 @@ def test_a_first_password_fails_no_request(folder, sentinels):
         assert "control plane is open" not in cluster.tool("doctor", status=None)
 
 
+def test_dead_members_do_not_keep_the_control_plane_open(folder):
+    with Secured(folder, None, ("--protected-mode", "no"), ("--protected-mode", "no")) as cluster:
+        cluster.start()
+        dead = [cluster.sentinels[2], cluster.nodes[3]]
+        for process in dead:
+            process.kill()
+        eventually(lambda: cluster.nodes[0].call("SLOTWARD", "SETTINGS", "SET", "cluster-secret", "first"), "a commit")
+        eventually(lambda: not any(map(grpc_answers, cluster.grpc_ports[:2])), "enforcement")
+        for process in dead:
+            process.command += ["--cluster-secret", "first"]
+            process.start()
+        cluster.wait_enforced().wait_healthy()
+
+
 def test_a_script_for_redis_sets_the_password_node_by_node(folder, start_node):
     with Secured(folder, "first", sentinels=(), sentinel_count=1) as cluster:
         cluster.start().tool("password", "--new-pass", "old")

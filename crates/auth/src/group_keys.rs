@@ -36,8 +36,11 @@ pub struct GroupKeys {
 /// The leader's view of all nodes and sentinels.
 #[derive(Debug, Clone, Default)]
 pub struct MemberKeyStatus {
-    /// Each member's stored serial. `None` if the member is unreachable or runs an older version.
+    /// The stored serial of each member that is not dead. `None` if the member has not reported one
+    /// yet or runs an older version.
     pub serials: Vec<Option<u64>>,
+    /// Whether a member has been unreachable for so long that enforcement does not wait for it.
+    pub has_dead_member: bool,
     /// Whether the deployment has a password.
     pub have_secret: bool,
     /// The keys that the nodes announce.
@@ -61,7 +64,7 @@ impl GroupKeys {
     }
 
     /// Computes the next key set for the log. Keys are distributed first, and enforced once every
-    /// member has stored them.
+    /// member that is not dead has stored them.
     #[must_use]
     pub fn next(&self, members: &MemberKeyStatus, now_ms: u64) -> GroupKeys {
         let mut next = self.clone();
@@ -73,7 +76,10 @@ impl GroupKeys {
             next.enforced = members.serials.len() == 1;
         } else if members.serials.iter().all(|serial| *serial == Some(self.serial)) {
             next.enforced = true;
-            next.cluster.truncate(1);
+            // A dead member returns with the cluster key that it last stored.
+            if !members.has_dead_member {
+                next.cluster.truncate(1);
+            }
         }
         // A node that missed a rotation announces the old password on rejoining.
         let is_current =
@@ -177,6 +183,17 @@ mod tests {
         assert_eq!((&rotated.passwords[..], &rotated.retired[..]), (&[NEW][..], &[OLD][..]));
         assert_eq!(step(&rotated, None, NEW).cluster[1..], before.cluster);
         assert_eq!(step(&rotated, Some(rotated.serial), NEW).cluster, rotated.cluster[..1]);
+    }
+
+    #[test]
+    fn a_dead_member_does_not_delay_enforcement_and_keeps_its_cluster_key() {
+        let step = |keys: &GroupKeys, password| {
+            let living = members(keys, Some(keys.serial), password);
+            keys.next(&MemberKeyStatus { has_dead_member: true, ..living }, 0)
+        };
+        let keys = step(&step(&GroupKeys::default(), OLD), OLD);
+        assert!(keys.enforced);
+        assert_eq!(step(&step(&keys, NEW), NEW).cluster[1..], keys.cluster);
     }
 
     #[test]

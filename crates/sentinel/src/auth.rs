@@ -15,7 +15,8 @@ use slotward_types::NodeId;
 use slotward_types::host_port;
 
 use crate::config::SentinelConfig;
-use crate::raft::{Group, Status};
+use crate::control::{Control, SentinelView};
+use crate::raft::{Group, RaftId, Status};
 use crate::watched::MonitoredGroups;
 
 pub(crate) const KEYS_FILE: &str = "sentinel.keys";
@@ -23,6 +24,9 @@ const INTERVAL: Duration = Duration::from_millis(200);
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time allowed for a node to apply the shared settings after it attaches.
 const CATCH_UP_TIME: Duration = Duration::from_secs(3);
+/// Enforcement does not wait for a member that has been silent for this long. If it returns without
+/// the keys, it needs the password like a new one.
+const DEAD_AFTER: Duration = Duration::from_secs(5);
 const NODE_KEYS_MAX: usize = 4;
 
 /// A node's stream.
@@ -125,7 +129,12 @@ impl Authenticator {
     }
 
     /// Runs as long as the sentinel does.
-    pub(crate) async fn run(self: Arc<Self>, group: Group, watched: MonitoredGroups) {
+    pub(crate) async fn run(
+        self: Arc<Self>,
+        group: Group,
+        control: Control,
+        watched: MonitoredGroups,
+    ) {
         let config = &self.config;
         // Otherwise any client could make itself a member with `SENTINEL SET … auth-pass`.
         let trusts_clients = crate::resp::requires_login(&config.settings);
@@ -151,8 +160,10 @@ impl Authenticator {
                 .filter_map(|stream| stream.peer.clone())
                 .collect();
             self.listener.revoke_stale(&members);
-            if status.is_leader {
-                self.update_keys(&group, &status).await;
+            if status.is_leader
+                && let Some(view) = control.view().await
+            {
+                self.update_keys(&group, &view).await;
             }
             tokio::time::sleep(INTERVAL).await;
         }
@@ -167,10 +178,10 @@ impl Authenticator {
         configured.chain(sentinels).chain(nodes).map(str::to_owned).collect()
     }
 
-    async fn update_keys(&self, group: &Group, status: &Status) {
+    async fn update_keys(&self, group: &Group, view: &SentinelView) {
         // Read first: if the keys change after this, the proposal is refused.
         let committed = self.state().topology.auth_keys.clone();
-        let Some(members) = self.members(group, status) else { return };
+        let Some(members) = self.members(group, view) else { return };
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let keys = self.config.keyring.group().next(&members, now.as_millis() as u64);
         let payload = keys.encode();
@@ -184,9 +195,17 @@ impl Authenticator {
         }
     }
 
-    fn members(&self, group: &Group, status: &Status) -> Option<MemberKeyStatus> {
+    fn members(&self, group: &Group, view: &SentinelView) -> Option<MemberKeyStatus> {
         let local = self.config.keyring.announcement()?;
-        let mut serials: Vec<_> = status.members.keys().map(|id| group.keys_serial(*id)).collect();
+        let status = &view.group;
+        let is_dead_sentinel =
+            |id: &RaftId| view.liveness.get(id).is_some_and(|(silence, _)| *silence > DEAD_AFTER);
+        let is_dead_node = |id: &NodeId| {
+            let node = view.nodes.get(id);
+            node.is_some_and(|node| Duration::from_millis(node.since_heartbeat.0) > DEAD_AFTER)
+        };
+        let sentinels = status.members.keys().filter(|id| !is_dead_sentinel(id));
+        let mut serials: Vec<_> = sentinels.map(|id| group.keys_serial(*id)).collect();
         let configured = self.config.peers.len().max(self.config.seeds.len());
         if local.keys.is_empty()
             && self.config.embedded.is_none()
@@ -198,7 +217,8 @@ impl Authenticator {
         let state = self.state();
         let (topology, nodes): (_, BTreeMap<_, _>) =
             (&state.topology, state.announcements().collect());
-        serials.extend(topology.nodes.keys().map(|id| nodes.get(id).map(|node| node.serial)));
+        let living_nodes = topology.nodes.keys().filter(|id| !is_dead_node(id));
+        serials.extend(living_nodes.map(|id| nodes.get(id).map(|node| node.serial)));
         let has_secret = |one: &Announcement| one.is_restricted && !one.keys.is_empty();
         let is_covered = |shard: &slotward_topology::Shard| {
             shard.members.iter().any(|id| nodes.contains_key(id))
@@ -211,6 +231,8 @@ impl Authenticator {
             |key: &Key| is_settled && nodes.values().all(|node| node.keys.contains(key));
         Some(MemberKeyStatus {
             serials,
+            has_dead_member: status.members.keys().any(is_dead_sentinel)
+                || topology.nodes.keys().any(is_dead_node),
             have_secret: nodes.values().any(|node| has_secret(node))
                 || topology.nodes.is_empty() && has_secret(&local),
             unanimous_keys: passwords.iter().copied().filter(is_unanimous).collect(),

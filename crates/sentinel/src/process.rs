@@ -210,7 +210,10 @@ impl Sentinel {
             watched: watched.clone(),
         };
         spawn_on(&control.handle, discovery.run());
-        spawn_on(&control.handle, Arc::clone(&auth).run(group.clone(), watched.clone()));
+        spawn_on(
+            &control.handle,
+            Arc::clone(&auth).run(group.clone(), handle.clone(), watched.clone()),
+        );
         let auth_listener = Arc::clone(&auth.listener);
         let service = ControlService::new(handle.clone(), group.clone(), peers.clone(), auth);
         spawn_on(&control.handle, serve_grpc(grpc_listener, auth_listener, group.clone(), service));

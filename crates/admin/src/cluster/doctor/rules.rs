@@ -433,7 +433,7 @@ fn open_control_plane(facts: &Facts) -> Vec<RuleHit> {
             Level::Serious,
             "the control plane is open: authentication is not enforced yet",
             ports_if(&["pending", ""]),
-            "Every node and sentinel must be upgraded and running, or be removed. Nodes need masterauth or \
+            "Every member must be upgraded, and every configured sentinel must have joined. Nodes need masterauth or \
              cluster-secret, and cluster-auth must not be optional (docs/operate/security.md).",
         ),
         hit_if_any(
