@@ -78,18 +78,30 @@ def test_a_new_password_in_the_primary_does_not_lock_the_follower_out(folder):
     with two_regions(folder, (1, 2), follow=False, options=login) as (east, west):
         west.run("follow", "--source", east.source, "--with-users")
 
+        def accepts(node, word):
+            return Client(node).pipeline([["AUTH", "member", word], ["ACL", "WHOAMI"]])[1] == b"member"
+
         def accepted():
-            return [word for word in ("old", "new")
-                    if all(Client(node).pipeline([["AUTH", "member", word], ["ACL", "WHOAMI"]])[1] == b"member"
-                           for node in west.nodes)]
+            return [word for word in ("old", "new") if any(accepts(node, word) for node in west.nodes)]
+
+        def assert_replicates(key):
+            for node in west.nodes:
+                node.call("CLIENT", "KILL", "TYPE", "replica")
+            keys = east.masters()[0].call("DBSIZE")
+            east.call("SET", key, 1)
+            eventually(lambda: [node.call("DBSIZE") for node in west.nodes].count(keys + 1) == len(west.nodes), key)
 
         east.run("password", "member", "--new-pass", "new")
         assert "region west" in "".join(east.tool("password", "member", "--new-pass", "new", "--end-old")[1:])
         for region in (east, west):
             region.wait_problem("masterauth")
-        eventually(lambda: accepted() == ["old", "new"], "both passwords")
+        eventually(lambda: accepted() == ["new"], "the revocation")
+        assert_replicates("with a generated password")
         west.run("config", "masterauth=new")
-        eventually(lambda: accepted() == ["new"] and not east.problems() + west.problems(), "the revocation")
+        eventually(lambda: accepted() == ["new"] and not east.problems() + west.problems(), "the primary's users")
         Client(east.nodes[0]).check("ACL", "SETUSER", "member", "-psync")
         west.wait_problem("masterauth")
         assert "-psync" not in str(Client(west.nodes[0]).check("ACL", "GETUSER", "member"))
+        Client(east.nodes[0]).check("ACL", "SETUSER", "member", "off")
+        eventually(lambda: not accepted(), "the user to be locked out")
+        assert_replicates("with a disabled user")

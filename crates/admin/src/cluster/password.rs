@@ -109,8 +109,8 @@ fn rotate(access: &Access, options: &Password) -> anyhow::Result<()> {
     let region = super::regions::own_status(access).ok().and_then(|status| status.region);
     if let Some(region) = region.filter(|region| region.with_users && !region.role.is_follower()) {
         rotation.progress.note(&format!(
-            "Warning: region {} follows these users. If its nodes log in as '{}', the old password stays \
-             valid there until you run there: slotward cluster config masterauth=NEW-PASSWORD",
+            "Warning: region {} follows these users. If its nodes log in as '{}', they change to a random password \
+             when the old one ends. To add nodes there, run there: slotward cluster config masterauth=NEW-PASSWORD",
             region.peer_name, options.name
         ));
     }

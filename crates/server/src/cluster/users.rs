@@ -203,26 +203,47 @@ pub(crate) fn admits_members(node: &Node, payload: &[u8]) -> bool {
         .is_some_and(|user| admits_replica(node.commands.registry(), user, password))
 }
 
-/// These users, changed so that this node's credentials for other members stay valid. `None` if
-/// that needs no change, or if the credentials are invalid already.
-pub(crate) fn with_member_login(node: &Node, payload: &[u8]) -> Option<Vec<u8>> {
-    if admits_members(node, payload) {
-        return None;
-    }
+/// Whether these users accept the password with which this node logs in to other members, whatever
+/// they permit it.
+pub(crate) fn accepts_member_password(node: &Node, payload: &[u8]) -> bool {
+    let settings = &node.live.load().settings;
+    let (name, password) = settings.peer_credentials();
+    parse_cluster_users(node.commands.registry(), settings, payload)
+        .get(name)
+        .is_some_and(|user| user.accepts_password(password))
+}
+
+/// These users, changed so that this node's credentials for other members stay valid, and so that
+/// `next_password` can replace its password. `None` if the credentials are invalid already.
+pub(crate) fn with_member_login(
+    node: &Node,
+    payload: &[u8],
+    next_password: Option<&str>,
+) -> Option<Vec<u8>> {
     let settings = &node.live.load().settings;
     let registry = node.commands.registry();
     let (name, password) = settings.peer_credentials();
-    let current =
-        node.acl.draft().get(name).filter(|user| admits_replica(registry, user, password))?;
+    let is_valid = |user: &User| admits_replica(registry, user, password);
+    let current = node.acl.draft().get(name).filter(is_valid)?;
     let mut users = parse_cluster_users(registry, settings, payload);
-    let rule = if password.is_empty() { b"nopass".to_vec() } else { [b">", password].concat() };
-    let defaults = crate::services::acl::defaults(settings);
-    let amended =
-        users.get(name).and_then(|user| user.with_rules(registry, defaults, [&rule[..]]).ok());
-    // A user that was deleted, disabled or restricted stays as it is.
-    users.insert(
-        name,
-        amended.filter(|user| admits_replica(registry, user, password)).unwrap_or(current),
-    );
+    let listed = users.get(name).filter(|user| user.is_enabled());
+    // The user gets the listed passwords and the members' own, and keeps no other.
+    let listed_passwords = listed.map(password_rules);
+    let listed_passwords = listed_passwords.as_deref().unwrap_or("resetpass");
+    let mut rules = Vec::from_iter(listed_passwords.split(' ').map(Vec::from));
+    let is_open = password.is_empty() || listed.is_some_and(User::is_nopass);
+    if is_open {
+        rules.push(b"nopass".to_vec());
+    } else {
+        rules.push([b">", password].concat());
+        rules.extend(next_password.map(|next| format!(">{next}").into_bytes()));
+    }
+    let amend = |user: &User| {
+        let defaults = crate::services::acl::defaults(settings);
+        user.with_rules(registry, defaults, rules.iter().map(Vec::as_slice)).ok().filter(is_valid)
+    };
+    // A user that was deleted, disabled or restricted keeps its permissions.
+    let amended = listed.and_then(amend).or_else(|| amend(&current))?;
+    users.insert(name, amended);
     Some(users.to_acl_file())
 }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use serde_bytes::ByteBuf;
 use slotward_commands::CmdError;
+use slotward_config::SharedSettings;
 use slotward_rdb::{ReadLimits, dump_functions, restore_functions};
 use slotward_regions::Region;
 use slotward_resp::encode_command;
@@ -14,14 +15,17 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::{pairing, status};
 use crate::cluster::control::update_shared_state;
-use crate::cluster::users::with_member_login;
+use crate::cluster::users::{accepts_member_password, admits_members, with_member_login};
 use crate::node::Node;
 use crate::persistence::rollback::{self, Cause, RollbackWriter};
+use crate::platform::random::random_bytes;
 use crate::search::shared::{decode_payload, encode_payload};
 
 const LOGIN_KEPT: &str = "the primary's users no longer let the follower's masteruser and masterauth replicate, so the \
-    follower keeps that login valid: update it there with slotward cluster config masterauth=NEW-PASSWORD. \
-    A switch makes it valid in both regions, until slotward cluster password --end-old revokes it";
+    follower's nodes use a login of their own, with a random password in place of a revoked one. New nodes cannot \
+    join until you run slotward cluster config masterauth=NEW-PASSWORD there, for a user that may replicate";
+/// Marks a `masterauth` that a follower has generated, and that no person knows.
+const GENERATED_PREFIX: &str = "generated-by-follower-";
 
 fn kinds(node: &Node, region: &Region) -> impl Iterator<Item = SharedStateKind> + use<> {
     let of_cluster =
@@ -62,12 +66,28 @@ pub(super) fn differing(
 
 /// Amends the primary's users if they would lock this region's nodes out of each other, as after a
 /// password change there. Replication and failovers here must not depend on the other region.
-pub(super) fn keep_member_login(node: &Node, definitions: &mut Vec<(SharedStateKind, ByteBuf)>) {
+///
+/// A revoked password must not stay valid for that. It is replaced in three steps, none of which
+/// locks a node out: the users also accept a random password, which is returned;
+/// [`set_member_password`] makes the nodes use it; and the next exchange drops the revoked one.
+pub(super) fn keep_member_login(
+    node: &Node,
+    definitions: &mut Vec<(SharedStateKind, ByteBuf)>,
+) -> Option<String> {
     let problem = &node.regions.stats.users_problem;
     let users = definitions.iter().find(|(kind, _)| *kind == SharedStateKind::Users);
-    let Some(amended) = users.and_then(|(_, users)| with_member_login(node, users)) else {
+    let Some((_, users)) = users.filter(|(_, users)| !admits_members(node, users)) else {
         *problem.lock() = None;
-        return;
+        return None;
+    };
+    let is_generated =
+        node.live.load().settings.masterauth.starts_with(GENERATED_PREFIX.as_bytes());
+    let is_revoked = !is_generated && !accepts_member_password(node, users);
+    let next_password = is_revoked
+        .then(|| format!("{GENERATED_PREFIX}{:032x}", u128::from_le_bytes(random_bytes())));
+    let Some(amended) = with_member_login(node, users, next_password.as_deref()) else {
+        *problem.lock() = None;
+        return None;
     };
     status::report(problem, LOGIN_KEPT.to_owned());
     // The primary sends its users again in each exchange, since they differ.
@@ -75,6 +95,26 @@ pub(super) fn keep_member_login(node: &Node, definitions: &mut Vec<(SharedStateK
     if amended != payload(node, SharedStateKind::Users) {
         definitions.push((SharedStateKind::Users, ByteBuf::from(amended)));
     }
+    next_password
+}
+
+/// Makes `password` the `masterauth` of all nodes. That also retires the member key of the old one.
+pub(super) async fn set_member_password(
+    node: &Node,
+    source: &Region,
+    password: &str,
+) -> Result<(), CmdError> {
+    let edit = || {
+        let map = node.cluster.slot_map.load();
+        let current = map.topology().shared_state(SharedStateKind::Settings);
+        let mut settings = SharedSettings::parse(&String::from_utf8_lossy(&current.payload));
+        settings
+            .set("masterauth", password)
+            .map_err(|error| CmdError::Other(error.to_string().into()))?;
+        Ok((current.version, settings.to_text().into_bytes(), ()))
+    };
+    let by = format!("region {}", source.name);
+    update_shared_state(node, by, SharedStateKind::Settings, edit).await
 }
 
 /// The commands that create the functions or indexes in a payload.

@@ -109,7 +109,7 @@ impl Exchanger {
         is_coordinator: bool,
     ) -> anyhow::Result<()> {
         let node = &self.master.node;
-        definitions::keep_member_login(node, &mut summary.definitions);
+        let next_password = definitions::keep_member_login(node, &mut summary.definitions);
         let peer = &summary.region;
         transition(node, |own| own.on_peer(peer)).await?;
         if node.regions.region().is_some_and(|own| own.term >= peer.term) {
@@ -137,6 +137,11 @@ impl Exchanger {
             definitions::adopt(node, peer, *kind, payload)
                 .await
                 .with_context(|| format!("cannot adopt the primary's {kind}"))?;
+        }
+        if let Some(password) = next_password {
+            definitions::set_member_password(node, peer, &password)
+                .await
+                .context("cannot replace the revoked masterauth")?;
         }
         // Checkpoints do not cover definitions, so the takeover also waits until all of the
         // primary's are adopted.
