@@ -10,6 +10,7 @@ import redis
 from support import harness
 from support.harness import eventually
 from support.resp import Connection, Status, encode
+from support.shards import replica_of
 from cluster.test_reshard import Writers, other_master
 
 
@@ -144,19 +145,21 @@ def test_writes_continue_while_a_large_value_waits_for_the_target(start):
 
 
 def is_paused(node, key):
-    with contextlib.suppress(TimeoutError), contextlib.closing(Connection(node.port, timeout=1)) as reader:
-        reader.call("GET", key)
-        return False
-    return True
+    """Whether a read of the key waits while the node answers others."""
+    with contextlib.closing(Connection(node.port)) as reader:
+        reader.send(encode(["GET", key]))
+        node.call("PING")
+        return not select.select([reader.socket], [], [], 0.2)[0]
 
 
 def test_an_import_does_not_deadlock_with_a_paused_export_and_a_snapshot(folder):
     lease = ("--lease-ms", 60_000, "--down-after-ms", 70_000)
-    cluster = harness.Cluster(folder, replicas=0, sentinel_options=lease)
+    cluster = harness.Cluster(folder, sentinel_options=lease, sentinel_count=1)
     try:
         cluster.start()
         cluster.create()
         node, target, source = (cluster.master_of(key) for key in "bca")
+        (sentinel,), witness = cluster.sentinels, replica_of(cluster, target)
         for giver, key in [(node, "b"), (source, "a")]:
             giver.call("SET", key, "x" * 1000)
             giver.call("CONFIG", "SET", "slot-migration-bytes-per-second", 1)
@@ -171,17 +174,22 @@ def test_an_import_does_not_deadlock_with_a_paused_export_and_a_snapshot(folder)
         # Applying this must not queue for the multi-slot lock, which the pause holds and the snapshot waits for.
         script = "#!lua flags=allow-cross-slot-keys\nredis.call('SET', 'a', 1) redis.call('SET', 'e', 1)"
         source.call("EVAL", script, 0)
-        for sentinel in cluster.sentinels:
-            sentinel.signal(signal.SIGSTOP)
+        # The pause needs the sentinel, and the commit needs the target's replica. Without both, the pause lasts.
+        sentinel.signal(signal.SIGSTOP)
         node.call("CONFIG", "SET", "slot-migration-bytes-per-second", 0)
+        eventually(lambda: witness.call("DBSIZE") == 1, "the copy")
+        target.wait_replicated(1)
+        witness.signal(signal.SIGSTOP)
+        sentinel.signal(signal.SIGCONT)
         eventually(lambda: is_paused(node, "b"), "the pause")
+        sentinel.signal(signal.SIGSTOP)
         saver = Connection(node.port)
         saver.send(encode(["SAVE"]))
         assert not select.select([saver.socket], [], [], 1)[0], "the snapshot waits for the pause"
         source.call("CONFIG", "SET", "slot-migration-bytes-per-second", 0)
         eventually(lambda: node.call("CLUSTER", "COUNTKEYSINSLOT", 15363) == 1, "the import to catch up")
-        for sentinel in cluster.sentinels:
-            sentinel.signal(signal.SIGCONT)
+        for process in (sentinel, witness):
+            process.signal(signal.SIGCONT)
         assert saver.read() == Status(b"OK")
         has_ended(source)
         assert cluster.client().mget_nonatomic("a", "e", "b") == ["1", "1", "x" * 1000]

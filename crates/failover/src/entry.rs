@@ -231,6 +231,12 @@ impl Entry {
         }
     }
 
+    /// An entry that changes nothing. Its outcome, even a rejection, shows that a majority of the
+    /// sentinels has just committed an entry.
+    pub fn no_op() -> Entry {
+        Entry::history(b"[]".to_vec())
+    }
+
     /// The features that every sentinel must support before this entry is appended.
     pub fn required_features(&self) -> Features {
         match self {

@@ -64,7 +64,8 @@
 //! heartbeat; step 4 requires a majority of votes with `ack_left` 0, and uses [`PromotionBasis::RanOut`]; in
 //! step 6, R also waits for its own promises to expire.
 //!
-//! **Manual failover**: a [`FailoverRequest`] reaches L. L sends a prepare to M, which refuses
+//! **Manual failover**: a [`FailoverRequest`] reaches L, which first commits [`Entry::no_op`] to
+//! verify that it still has a majority. L sends a prepare to M, which refuses
 //! writes, `Halt`s and promises; its reply is the consent and carries its offset. L sends a prepare
 //! with `catch_up` to R, which promises once it has caught up. L commits with [`PromotionBasis::Consent`].
 //! If that fails, M is confirmed in *e+1*. `FORCE` skips M: L instructs the sentinels to revoke and

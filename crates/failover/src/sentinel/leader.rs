@@ -28,6 +28,8 @@ const HANDOVER_TIMEOUT: Millis = Millis(5_000);
 const FORCE_TIMEOUT: Millis = Millis(10_000);
 /// Timeout for a proposal's outcome.
 const PROPOSAL_TIMEOUT: Millis = Millis(2_000);
+/// The delay before a proposal is repeated.
+const RETRY_DELAY: Millis = Millis(50);
 /// Maximum time that a shard may lack a master before its slot moves are cancelled.
 const STUCK_MOVE_TIMEOUT: Millis = Millis(5_000);
 /// Maximum number of queued failover requests.
@@ -123,8 +125,18 @@ enum Reason {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Stage {
-    Preparing { not_before: Millis },
-    Proposed { id: ProposalId, at: Millis },
+    /// Nothing irrevocable has happened yet: see [`Failover::check`].
+    Checking {
+        not_before: Millis,
+        no_op: Option<ProposalId>,
+    },
+    Preparing {
+        not_before: Millis,
+    },
+    Proposed {
+        id: ProposalId,
+        at: Millis,
+    },
 }
 
 #[derive(Debug)]
@@ -145,19 +157,47 @@ impl Reason {
     fn is_forced(self) -> bool {
         matches!(self, Reason::Forced { .. } | Reason::Takeover { .. })
     }
+
+    /// The successor, if it is chosen in advance.
+    fn successor(self) -> Option<NodeId> {
+        match self {
+            Reason::HandOver { to } | Reason::Takeover { to } => Some(to),
+            Reason::Forced { to } => to,
+            Reason::Down | Reason::Confirm => None,
+        }
+    }
 }
 
 impl Failover {
     fn new(now: Millis, epoch: Epoch, reason: Reason) -> Self {
+        let stage = match reason {
+            Reason::Down | Reason::Confirm => Stage::Preparing { not_before: now },
+            _ => Stage::Checking { not_before: now, no_op: None },
+        };
         Failover {
             epoch,
             reason,
             started_at: now,
-            stage: Stage::Preparing { not_before: now },
+            stage,
             prepare_sent_at: None,
             replies: BTreeMap::new(),
             candidate_since: None,
         }
+    }
+
+    /// The proposal whose outcome is awaited.
+    fn proposal(&self) -> Option<ProposalId> {
+        match self.stage {
+            Stage::Checking { no_op, .. } => no_op,
+            Stage::Preparing { .. } => None,
+            Stage::Proposed { id, .. } => Some(id),
+        }
+    }
+
+    /// Ends the check. Timeouts and the wait for the replicas' lease count from the first prepare.
+    fn begin_preparing(&mut self, now: Millis) {
+        self.started_at = now;
+        self.stage = Stage::Preparing { not_before: now };
     }
 }
 
@@ -184,6 +224,7 @@ struct Candidates {
 /// A failover's next action.
 enum Decision {
     Wait,
+    CheckMajority,
     Commit(Member, PromotionBasis),
     GiveUp,
 }
@@ -227,11 +268,14 @@ impl LeaderState {
     }
 
     pub(super) fn on_proposed(&mut self, now: Millis, id: ProposalId, outcome: &Outcome) {
-        let found = self.failovers.iter_mut().find(
-            |(_, failover)| matches!(failover.stage, Stage::Proposed { id: known, .. } if known == id),
-        );
+        let found = self.failovers.iter_mut().find(|(_, failover)| failover.proposal() == Some(id));
         let Some((&shard, failover)) = found else { return };
+        let is_checking = matches!(failover.stage, Stage::Checking { .. });
         match outcome {
+            Outcome::Unknown if is_checking => {
+                failover.stage = Stage::Checking { not_before: now + RETRY_DELAY, no_op: None };
+            }
+            _ if is_checking => failover.begin_preparing(now),
             // The topology with the new epoch ends the failover.
             Outcome::Applied => {}
             Outcome::Rejected(_) | Outcome::Unknown if failover.reason == Reason::Confirm => {
@@ -239,7 +283,7 @@ impl LeaderState {
             }
             // Entries are conditional, so retrying is safe.
             Outcome::Rejected(_) | Outcome::Unknown => {
-                failover.stage = Stage::Preparing { not_before: now + Millis(50) };
+                failover.stage = Stage::Preparing { not_before: now + RETRY_DELAY };
             }
         }
     }
@@ -264,11 +308,18 @@ impl LeaderState {
         for shard in shards.values() {
             self.begin_if_needed(now, view, shard, effects);
             let Some(failover) = self.failovers.get_mut(&shard.id) else { continue };
-            if failover.reason.is_forced() {
+            let decision = failover.advance(now, view, shard, effects);
+            if failover.reason.is_forced() && !matches!(failover.stage, Stage::Checking { .. }) {
                 revoke.push((shard.id, shard.epoch));
             }
-            match failover.advance(now, view, shard, effects) {
+            match decision {
                 Decision::Wait => {}
+                Decision::CheckMajority => {
+                    *last_id += 1;
+                    let id = ProposalId(*last_id);
+                    failover.stage = Stage::Checking { not_before: now, no_op: Some(id) };
+                    effects.push(SentinelEffect::Propose(id, Entry::no_op()));
+                }
                 Decision::GiveUp => {
                     self.failovers.remove(&shard.id);
                 }
@@ -449,6 +500,14 @@ impl Failover {
         effects: &mut Vec<SentinelEffect>,
     ) -> Decision {
         let not_before = match self.stage {
+            // A master that is down has nothing to lose.
+            Stage::Checking { .. } if view.is_down(shard) => {
+                self.begin_preparing(now);
+                now
+            }
+            Stage::Checking { not_before, no_op } => {
+                return self.check(now, view, shard, no_op.is_none() && now >= not_before, effects);
+            }
             Stage::Proposed { at, .. } if now.since(at) < PROPOSAL_TIMEOUT => {
                 return Decision::Wait;
             }
@@ -481,6 +540,32 @@ impl Failover {
         }
         self.prepare_all(now, view, shard, effects);
         self.choose(now, view, shard)
+    }
+
+    /// Verifies that the failover can finish before it stops a working master, which only a
+    /// committed epoch lets serve again (rule 7). A leader that has lost its majority does not know
+    /// it, so it must commit an entry first.
+    fn check(
+        &self,
+        now: Millis,
+        view: &LeaderView<'_>,
+        shard: &Shard,
+        may_propose: bool,
+        effects: &mut Vec<SentinelEffect>,
+    ) -> Decision {
+        let has_successor = self.reason.successor().is_none_or(|to| {
+            view.member_of(to).is_some_and(|member| view.is_reachable(now, member))
+        });
+        if now.since(self.started_at) > HANDOVER_TIMEOUT {
+            let channel = if has_successor {
+                "-failover-abort-not-elected"
+            } else {
+                "-failover-abort-no-good-slave"
+            };
+            publish_master(effects, channel, view.topology, shard, "");
+            return Decision::GiveUp;
+        }
+        if has_successor && may_propose { Decision::CheckMajority } else { Decision::Wait }
     }
 
     /// Whether it is time to resend the prepare to members that have not replied.

@@ -33,6 +33,7 @@ use slotward_proto::{FromSentinel, InvalidMessage};
 use slotward_topology::{Features, Health, Timing, Topology};
 use slotward_types::{Incarnation, Millis, NodeId};
 use tokio::sync::{broadcast, mpsc, oneshot};
+use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
 use crate::raft::{ClusterHistory, Group, GroupId, RaftId, Status, history_entry};
@@ -51,6 +52,8 @@ const TICK_FAST: Duration = Duration::from_millis(10);
 /// Duration of fast ticking after a stream closes.
 const FAST_TICK_PERIOD: Duration = Duration::from_secs(3);
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(3);
+/// The interval between attempts to commit an entry that verifies the majority.
+const NO_OP_INTERVAL: Duration = Duration::from_millis(500);
 const TIMING_RETRY_INTERVAL: Millis = Millis(1000);
 const INBOX_CAPACITY: usize = 4096;
 /// Maximum number of messages queued for a node before its stream is closed.
@@ -157,9 +160,34 @@ impl Control {
         view.await.ok()
     }
 
-    /// Requests a manual failover, as `SENTINEL FAILOVER` does.
-    pub(crate) async fn fail_over(&self, request: FailoverRequest) {
-        self.send_event(SentinelEvent::FailoverRequested(request)).await;
+    /// Requests a manual failover, as `SENTINEL FAILOVER` does. Returns false, and requests nothing,
+    /// if no majority could commit it.
+    pub(crate) async fn fail_over(&self, request: FailoverRequest) -> bool {
+        let can_commit = timeout(PROPOSE_TIMEOUT, self.commit_no_op()).await.is_ok();
+        if can_commit {
+            self.send_event(SentinelEvent::FailoverRequested(request)).await;
+        }
+        can_commit
+    }
+
+    /// Returns once the group has committed an entry. Attempts overlap, because one may be waiting
+    /// for a hung leader that has since been replaced.
+    async fn commit_no_op(&self) {
+        let mut attempts = JoinSet::new();
+        let mut ticks = tokio::time::interval(NO_OP_INTERVAL);
+        loop {
+            tokio::select! {
+                _ = ticks.tick() => {
+                    let control = self.clone();
+                    attempts.spawn(async move { control.propose(Entry::no_op()).await });
+                }
+                Some(outcome) = attempts.join_next() => {
+                    if matches!(outcome, Ok(Ok(()))) {
+                        return;
+                    }
+                }
+            }
+        }
     }
 
     /// Removes unreachable sentinels from the group, if this one is the leader.

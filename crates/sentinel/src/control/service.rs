@@ -28,7 +28,7 @@ use super::{
     propose,
 };
 use crate::auth::Authenticator;
-use crate::raft::{Group, Member, history_entry};
+use crate::raft::{Group, Member};
 use crate::status;
 
 const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -67,7 +67,7 @@ impl ControlService {
     /// topology is not behind the node's. A responsive leader is not enough: it may have a restored
     /// log.
     async fn is_healthy(&self, node_topology: &Topology) -> bool {
-        let no_events = (history_entry(&[]), "");
+        let no_events = (Entry::no_op(), "");
         let applied = self.group.applied_index();
         let reply =
             propose::submit(&self.group, &self.peers, no_events, PROPOSE_TIMEOUT, false).await;

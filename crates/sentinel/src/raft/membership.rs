@@ -298,8 +298,30 @@ impl Group {
         }
     }
 
+    /// Whether a majority of these members replies now.
+    async fn has_running_majority(&self, voters: &BTreeSet<RaftId>) -> bool {
+        let mut probes = tokio::task::JoinSet::new();
+        for (_, member) in self.status().members.into_iter().filter(|(id, _)| voters.contains(id)) {
+            let group = self.clone();
+            probes.spawn(async move {
+                member.id == group.me().id || is_running(&group.inner.network, &member).await
+            });
+        }
+        let mut running = 0;
+        while running <= voters.len() / 2 {
+            let Some(has_replied) = probes.join_next().await else { return false };
+            running += usize::from(has_replied.unwrap_or(false));
+        }
+        true
+    }
+
     /// Makes these members the voters, and the others learners.
     pub(crate) async fn set_voters(&self, voters: BTreeSet<RaftId>) -> Result<(), ProposeError> {
+        // From the moment that the change is appended, every commit needs a majority of the new
+        // voters. If one of them has just failed, a working group would be left without one.
+        if !self.has_running_majority(&voters).await {
+            return Err(ProposeError::Unknown("no majority of the new voters replies".into()));
+        }
         let change = ChangeMembers::ReplaceAllVoters(voters);
         self.raft().change_membership(change, true).await.map(drop).map_err(propose_error)
     }

@@ -43,7 +43,7 @@ pub(crate) enum FollowUp {
     Nothing,
     /// Close the connection.
     Close,
-    /// Request a failover.
+    /// Request a failover if a majority can commit it, then reply.
     FailOver(FailoverRequest),
     /// Remove unreachable sentinels from the Raft group.
     RemoveUnreachable,

@@ -247,12 +247,19 @@ fn ckquorum(call: &mut Call<'_>) -> HandlerResult {
     Err(text)
 }
 
+/// The reply to a failover that could not be committed.
+pub(super) const NO_MAJORITY: &str = "NOQUORUM this sentinel cannot commit with a majority, so no \
+    failover is possible: start the other sentinels, or run slotward cluster recover";
+
 fn failover(call: &mut Call<'_>) -> HandlerResult {
     let shard = match lookup_master(call)? {
         MasterRef::Shard(shard) => shard,
         MasterRef::Group(name) => return watched::failover(call, &name),
     };
     let view = call.view;
+    if usable(view) < majority(view) {
+        return Err(NO_MAJORITY.into());
+    }
     let status = view.nodes.get(&shard.master.node);
     if status.is_some_and(|status| status.failing_over) {
         return Err("INPROG Failover already in progress".into());
@@ -275,7 +282,6 @@ fn failover(call: &mut Call<'_>) -> HandlerResult {
     let mode = if master_is_up { FailoverMode::HandOver } else { FailoverMode::Force };
     call.follow_up =
         FollowUp::FailOver(FailoverRequest { shard: shard.id, epoch: shard.epoch, to: None, mode });
-    call.reply.ok();
     Ok(())
 }
 

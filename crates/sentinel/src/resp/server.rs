@@ -21,6 +21,7 @@ use tokio::sync::watch;
 
 use super::audit::Audit;
 use super::clients::Client;
+use super::sentinel::NO_MAJORITY;
 use super::commands::{self, Call, FollowUp, HandlerResult};
 use super::session::Session;
 use super::{translate, users, watched};
@@ -383,7 +384,13 @@ impl Connection {
         match then {
             FollowUp::Nothing => {}
             FollowUp::Close => return Ok(Next::Close),
-            FollowUp::FailOver(request) => self.server.control.fail_over(request).await,
+            FollowUp::FailOver(request) => {
+                if self.server.control.fail_over(request).await {
+                    reply.ok();
+                } else {
+                    reply.error(NO_MAJORITY);
+                }
+            }
             FollowUp::RemoveUnreachable => self.server.control.remove_unreachable().await,
             FollowUp::SetRetired(is_retired) => self.server.control.set_retired(is_retired).await,
             FollowUp::SetTiming(timing) => self.server.control.set_timing(timing).await,

@@ -344,7 +344,7 @@ fn replies_without_quorum() {
 #[test]
 fn failover_is_sent_to_the_control_task() {
     let mut client = Client::new();
-    assert_eq!(client.raw_reply("SENTINEL FAILOVER mymaster"), "+OK\n");
+    assert_eq!(client.raw_reply("SENTINEL FAILOVER mymaster"), "", "the follow-up replies");
     assert!(matches!(client.then, FollowUp::FailOver(request) if request.shard == ShardId(1)));
     client.view.nodes.get_mut(&id(2)).unwrap().sdown = true;
     assert_eq!(

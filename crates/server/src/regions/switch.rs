@@ -13,6 +13,7 @@ use tokio::time::{sleep, timeout};
 use super::dial::{self, MEMBER_TIMEOUT};
 use super::pairing::{self, CHANGED_MEANWHILE, NO_REGION};
 use super::{TICK, members, status};
+use crate::cluster::control;
 use crate::node::Node;
 use crate::platform::clock;
 
@@ -37,6 +38,12 @@ pub(crate) enum SwitchKind {
 /// one is complete with this commit, and the old primary accepts writes until it hears of the term.
 pub(crate) async fn switch(node: &Arc<Node>, by: String, kind: SwitchKind) -> anyhow::Result<()> {
     pairing::ensure_not_active(node)?;
+    // A step that is proposed without a majority stays in the leader's log, and would switch the
+    // regions whenever the majority returns.
+    ensure!(
+        pairing::committed(node).is_none() || control::has_quorum(node).await,
+        "a majority of this region's sentinels is unreachable: start them, or run slotward cluster recover"
+    );
     let is_forced = kind != SwitchKind::Planned;
     if is_forced {
         hold_all_copies(node).await;

@@ -30,7 +30,7 @@ use super::changes;
 use super::emptied::EmptyShardTracker;
 use super::orders::{self, DataPlaneControl, Order};
 use super::orphans::Orphans;
-use super::proposals::propose_with_retry;
+use super::proposals::{can_commit, propose_with_retry};
 use super::replacement;
 use super::state_file::StateFile;
 use super::streams::{self, Proposal, Sentinel, Stream};
@@ -78,6 +78,8 @@ pub(super) enum Input {
     Superseded(Incarnation),
     /// Requests the cluster history.
     History { since_ms: u64, count: u64, to: oneshot::Sender<Option<String>> },
+    /// Requests whether the sentinels can commit an entry now.
+    HasQuorum(oneshot::Sender<bool>),
     /// Proposes an entry without waiting. The outcome shows in the topology.
     Propose(Entry),
     /// Republishes the slot map to the data plane.
@@ -377,6 +379,10 @@ impl Agent {
             }
             Input::LastTopology(to) => self.describe_topology(to),
             Input::Rebuild(to) => self.rebuild(to),
+            Input::HasQuorum(to) => self.check_quorum(move |has_quorum| {
+                // The caller may be gone.
+                let _closed = to.send(has_quorum);
+            }),
             Input::Duplicate => self.on_duplicate(),
             Input::Superseded(by) => self.on_superseded(by),
             Input::Status(to) => self.describe_status(to),
@@ -729,6 +735,16 @@ impl Agent {
         all
     }
 
+    /// Tells `then` whether the sentinels can commit an entry now. Open streams do not prove that:
+    /// the sentinels may hang, or be cut off from each other.
+    fn check_quorum(&self, then: impl FnOnce(bool) + 'static) {
+        if !self.has_sentinel_quorum() {
+            return then(false);
+        }
+        let sentinels = self.sentinels_connected_first();
+        slotward_tasks::spawn_local(async move { then(can_commit(sentinels).await) });
+    }
+
     fn probe(&self, epoch: Epoch, host: String, port: u16) {
         let inbox = self.inbox_tx.clone();
         slotward_tasks::spawn_local(async move {
@@ -755,12 +771,15 @@ impl Agent {
         };
         match changes::plan(&view, change) {
             Err(refusal) => drop(reply_tx.send(Err(refusal.into()))),
-            Ok(changes::Plan::Failover(_)) if !self.has_sentinel_quorum() => {
-                drop(reply_tx.send(Err(NO_MAJORITY.into())))
-            }
             Ok(changes::Plan::Failover(failover_mode)) => {
-                self.step(NodeEvent::FailoverRequested(failover_mode));
-                drop(reply_tx.send(Ok("OK".to_owned())));
+                let inbox = self.inbox_tx.clone();
+                self.check_quorum(move |has_quorum| {
+                    if !has_quorum {
+                        return drop(reply_tx.send(Err(NO_MAJORITY.into())));
+                    }
+                    drop(inbox.send(Input::Event(NodeEvent::FailoverRequested(failover_mode))));
+                    drop(reply_tx.send(Ok("OK".to_owned())));
+                });
             }
             Ok(changes::Plan::Done(reply)) => drop(reply_tx.send(Ok(reply))),
             Ok(changes::Plan::Propose { entry, reply, then_flush }) => {

@@ -156,6 +156,14 @@ pub(crate) fn propose(node: &Node, entry: Entry) {
     send_to_agent(node, Input::Propose(entry));
 }
 
+/// Whether the sentinels can commit an entry now. Ask before a step that stops clients until a
+/// later entry is committed.
+pub(crate) async fn has_quorum(node: &Node) -> bool {
+    let (reply_tx, reply) = oneshot::channel();
+    send_to_agent(node, Input::HasQuorum(reply_tx));
+    reply.await.unwrap_or(false)
+}
+
 /// Recomputes the slots served by this node.
 pub(crate) fn republish(node: &Node) {
     send_to_agent(node, Input::Republish);

@@ -6,7 +6,8 @@ use slotward_failover::{Entry, Outcome, Rejected};
 use slotward_resp::known_error::UNKNOWN_OUTCOME;
 use slotward_topology::{SharedState, SharedStateKind};
 use slotward_types::NodeId;
-use tokio::time::{Instant, sleep};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, interval, sleep, timeout};
 
 use super::ClusterChangeError;
 use super::streams::{self, Proposal, Sentinel};
@@ -18,6 +19,37 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// Timeout of one attempt. Generous, because a busy group is slow and an unknown outcome is worse
 /// than a delay.
 const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(5);
+/// The total time for verifying the sentinels' majority, and the interval between attempts.
+const QUORUM_TIMEOUT: Duration = Duration::from_secs(3);
+const QUORUM_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Whether the sentinels commit an entry now. Attempts overlap and take the sentinels in turn, so
+/// that a hung one does not count as a lost majority.
+pub(super) async fn can_commit(sentinels: Vec<Sentinel>) -> bool {
+    let commit = async {
+        let mut attempts = JoinSet::new();
+        let mut ticks = interval(QUORUM_INTERVAL);
+        let mut turns = sentinels.into_iter().cycle();
+        loop {
+            tokio::select! {
+                _ = ticks.tick() => {
+                    let sentinel = turns.next();
+                    attempts.spawn_local(async move {
+                        let entry = Entry::no_op();
+                        let proposal = Proposal::anonymous(&entry);
+                        streams::propose(sentinel.as_slice(), proposal, QUORUM_TIMEOUT).await
+                    });
+                }
+                Some(reply) = attempts.join_next() => {
+                    if matches!(reply, Ok(Some((Outcome::Applied | Outcome::Rejected(_), _)))) {
+                        return;
+                    }
+                }
+            }
+        }
+    };
+    timeout(QUORUM_TIMEOUT, commit).await.is_ok()
+}
 
 /// Proposes an entry, and returns a topology version that includes it. Retries while there is no
 /// leader or a new node has not registered yet, because tools that create a cluster treat the first

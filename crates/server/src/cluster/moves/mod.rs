@@ -11,6 +11,7 @@
 mod clear;
 pub(crate) mod copy;
 pub(crate) mod flush;
+mod quorum;
 mod reports;
 mod source;
 mod target;
@@ -20,7 +21,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use parking_lot::Mutex;
@@ -52,6 +53,7 @@ use crate::services::fencing::Fencing;
 use crate::services::replica_slots::ReplicaSlots;
 use crate::services::tier::TierStatus;
 use flush::DurableOffsets;
+use quorum::QuorumGate;
 pub(crate) use reports::{Report, Reports};
 use source::{Job, OutgoingCopy};
 pub(crate) use target::{Source, StageAck, serve};
@@ -72,6 +74,8 @@ pub(crate) enum Event {
     Machine(MoveEvent),
     /// The node is no longer master. The sender is notified once all slot locks are released.
     SteppedDown(oneshot::Sender<()>),
+    /// The time at which the sentinels' majority was verified, or `None` if they have none.
+    QuorumChecked(Option<Instant>),
     /// A source connected. Progress reports for it go to `acks`.
     Opened { key: StageKey, attempt: u32, from: Member, acks: mpsc::UnboundedSender<StageAck> },
     /// A source sent a piece with these commands. `done` is notified once it is processed.
@@ -230,6 +234,7 @@ struct MoveDriver {
     topology: Arc<Topology>,
     outgoing: BTreeMap<MoveId, OutgoingCopy>,
     paused: BTreeMap<MoveId, PausedSlots>,
+    quorum: QuorumGate,
     /// The reply channels of connected sources.
     acks: BTreeMap<(MoveId, u32), mpsc::UnboundedSender<StageAck>>,
     staged: BTreeMap<StageKey, SlotRanges>,
@@ -263,6 +268,7 @@ async fn run(worker: Rc<Worker>, me: Member, mut events: mpsc::UnboundedReceiver
         topology: Arc::default(),
         outgoing: BTreeMap::new(),
         paused: BTreeMap::new(),
+        quorum: QuorumGate::default(),
         acks: BTreeMap::new(),
         staged: BTreeMap::new(),
         flush_count: 0,
@@ -299,7 +305,15 @@ impl MoveDriver {
     async fn on_event(&mut self, event: Event) {
         self.check_flushes();
         match event {
-            Event::Machine(event) => self.step(event).await,
+            Event::Machine(event) => {
+                let event = self.quorum.filter(&self.node, event);
+                self.step(event).await;
+            }
+            Event::QuorumChecked(verified_at) => {
+                for report in self.quorum.on_checked(verified_at) {
+                    self.step(report).await;
+                }
+            }
             Event::SteppedDown(done) => {
                 self.step(MoveEvent::NotMaster).await;
                 // The receiver may have been dropped.
