@@ -1,5 +1,6 @@
 """What needs the sentinels' majority does no harm without it, even if it was lost a moment ago."""
 
+import json
 import signal
 from concurrent.futures import ThreadPoolExecutor
 
@@ -7,10 +8,14 @@ from support.harness import eventually, redis_cli
 from support.shards import SLOT, count, hand_over, replica_of, write
 
 
+def leader_and_followers(cluster):
+    leader = next(one for one in cluster.sentinels if one.log.rfind("now leads") > one.log.rfind("now follows"))
+    return leader, [one for one in cluster.sentinels if one is not leader]
+
+
 def freeze_followers(cluster):
     """Leaves a leader that does not know yet that it is alone. Returns it and the others."""
-    leader = next(one for one in cluster.sentinels if one.log.rfind("now leads") > one.log.rfind("now follows"))
-    followers = [one for one in cluster.sentinels if one is not leader]
+    leader, followers = leader_and_followers(cluster)
     for follower in followers:
         follower.signal(signal.SIGSTOP)
     return leader, followers
@@ -53,3 +58,20 @@ def test_a_leader_without_a_majority_stops_no_master(start):
     eventually(lambda: "-failover-abort-not-elected" in leader.log or "+selected-slave" in leader.log, "a decision")
     assert "+selected-slave" not in leader.log
     assert replica.info("replication")["role"] == "slave"
+
+
+def test_a_sentinel_keeps_its_vote_while_the_majority_needs_it(start):
+    group = start(plain=0)
+    leader, (frozen, retiring) = leader_and_followers(group)
+
+    def voters():
+        return sum(one["voter"] for one in json.loads(leader.call("SENTINEL", "SLOTWARD-STATUS"))["sentinels"])
+
+    frozen.signal(signal.SIGSTOP)
+    # The sentinel refuses this itself only if it has already noticed the failure.
+    if "NOQUORUM" not in redis_cli("-p", retiring.port, "SENTINEL", "SLOTWARD-VOTER", "NO"):
+        eventually(lambda: "no majority of the new voters" in retiring.log, "the leader's refusal")
+    eventually(lambda: group.nodes[0].call("SLOTWARD", "SETTINGS", "SET", "timeout", 100), "a commit")
+    assert voters() == 3
+    frozen.signal(signal.SIGCONT)
+    eventually(lambda: retiring.call("SENTINEL", "SLOTWARD-VOTER", "NO") and voters() == 2, "the retirement")

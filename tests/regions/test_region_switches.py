@@ -3,6 +3,7 @@
 import concurrent.futures
 import itertools
 import shutil
+import signal
 import time
 
 import pytest
@@ -110,6 +111,19 @@ def test_a_switch_is_not_forced_while_a_shard_is_down(folder):
         west.nodes[1].start()
         west.wait_following()
         west.run("switch", "--force")
+
+
+def test_a_switch_without_a_majority_of_sentinels_is_refused_and_does_not_happen_later(folder):
+    with two_regions(folder) as (east, west):
+        west.wait_following()
+        west.sentinels[0].signal(signal.SIGSTOP)
+        reply = Client(west.nodes[0]).call("SLOTWARD", "REGIONS", "SWITCH", "FORCE")
+        assert isinstance(reply, Error) and b"majority" in reply, reply
+        west.sentinels[0].signal(signal.SIGCONT)
+        eventually(lambda: west.nodes[0].call("SLOTWARD", "SETTINGS", "SET", "timeout", 100), "a later commit")
+        east.write("list", 7)
+        west.wait_following()
+        wait_equal(east, west)
 
 
 def test_the_old_primary_follows_once_it_can_write_its_loss_report(folder):

@@ -287,6 +287,7 @@ impl Group {
         if failed_ids.is_empty() || voters.is_empty() {
             return Ok(());
         }
+        self.ensure_running_majority(&voters).await?;
         tracing::info!(count = failed_ids.len(), "removing unreachable sentinels from the group");
         self.change_members(ChangeMembers::ReplaceAllVoters(voters)).await?;
         let listed: BTreeSet<RaftId> =
@@ -298,8 +299,10 @@ impl Group {
         }
     }
 
-    /// Whether a majority of these members replies now.
-    async fn has_running_majority(&self, voters: &BTreeSet<RaftId>) -> bool {
+    /// Fails unless a majority of these future voters replies now. From the moment that a change is
+    /// appended, every commit needs that majority. If one of them has just failed, a working group
+    /// would be left without it.
+    async fn ensure_running_majority(&self, voters: &BTreeSet<RaftId>) -> Result<(), ProposeError> {
         let mut probes = tokio::task::JoinSet::new();
         for (_, member) in self.status().members.into_iter().filter(|(id, _)| voters.contains(id)) {
             let group = self.clone();
@@ -309,19 +312,17 @@ impl Group {
         }
         let mut running = 0;
         while running <= voters.len() / 2 {
-            let Some(has_replied) = probes.join_next().await else { return false };
+            let Some(has_replied) = probes.join_next().await else {
+                return Err(ProposeError::Unknown("no majority of the new voters replies".into()));
+            };
             running += usize::from(has_replied.unwrap_or(false));
         }
-        true
+        Ok(())
     }
 
     /// Makes these members the voters, and the others learners.
     pub(crate) async fn set_voters(&self, voters: BTreeSet<RaftId>) -> Result<(), ProposeError> {
-        // From the moment that the change is appended, every commit needs a majority of the new
-        // voters. If one of them has just failed, a working group would be left without one.
-        if !self.has_running_majority(&voters).await {
-            return Err(ProposeError::Unknown("no majority of the new voters replies".into()));
-        }
+        self.ensure_running_majority(&voters).await?;
         let change = ChangeMembers::ReplaceAllVoters(voters);
         self.raft().change_membership(change, true).await.map(drop).map_err(propose_error)
     }
