@@ -103,8 +103,7 @@ def test_the_log_says_who_did_what(start_node):
     assert all(' client=' in line and ' address="127.0.0.1:' in line for line in lines), lines
     assert all(('user="default"' in line) == ('name="night-job"' in line) for line in lines), lines
     commands = [line.split('command="')[1].split('"')[0] for line in lines]
-    # A loop fills no disk.
-    assert 20 < commands.count("config set timeout 0") < 40
+    assert commands.count("config set timeout 0") == 100
     assert [command for command in commands if "timeout" not in command] == [
         "acl setuser bob (redacted) (redacted) (redacted) (redacted)", "config set masterauth (redacted)",
         "config set maxmemory plenty", "flushdb", "flushall", "shutdown NOSAVE"]
@@ -123,13 +122,26 @@ def test_the_log_says_what_a_transaction_did_to_the_cluster(start_node):
     assert ["error=" in line for line in lines] == [False, True], node.log
 
 
+def test_a_flood_of_commands_neither_fills_the_log_nor_hides_one(start_node):
+    node = start_node()
+    node.call("ACL", "SETUSER", "bob", "on", "nopass", "+@all")
+    with node.client(client_name="x" * 10_000).pipeline(transaction=False) as flood:
+        for number in range(1000):
+            flood.script_flush().execute_command("SCRIPT", "FLUSH", f"never{number}")
+        flood.script_flush("ASYNC").execute(raise_on_error=False)
+    node.client(username="bob", password="any").script_flush()
+    eventually(lambda: 'command="script flush" user="bob"' in node.log, "another user's command")
+    assert 'command="script flush ASYNC"' in node.log
+    assert node.log.count(" audit ") < 1010 and "x" * 1000 not in node.log
+
+
 def test_the_log_of_a_sentinel_says_it_too(folder):
     sentinel, = sentinels(folder, 1)
     sentinel.start()
     client = sentinel.client(client_name="night-job")
     for command in ("ACL SETUSER carol on >hidden", "SENTINEL MONITOR mine 127.0.0.1 1 1",
                     "SENTINEL SET mine auth-user me auth-pass hidden", "SENTINEL CONFIG GET *",
-                    "SENTINEL REMOVE mine"):
+                    "SENTINEL REMOVE mine", *["ACL DELUSER carol"] * 40):
         client.execute_command(*command.split())
     log = sentinel.log
     sentinel.kill()
@@ -137,7 +149,8 @@ def test_the_log_of_a_sentinel_says_it_too(folder):
     assert "hidden" not in log and all('user="default"' in line and 'name="night-job"' in line for line in lines), log
     assert [line.split('command="')[1].split('"')[0] for line in lines] == [
         "acl setuser carol (redacted) (redacted)", "sentinel monitor mine 127.0.0.1 1 1",
-        "sentinel set mine auth-user me auth-pass (redacted)", "sentinel remove mine"]
+        "sentinel set mine auth-user me auth-pass (redacted)", "sentinel remove mine",
+        *["acl deluser carol"] * 40]
 
 
 def test_what_holds_clients_up_are_events(start_node):

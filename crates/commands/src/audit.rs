@@ -1,4 +1,4 @@
-//! Formatting and rate limiting of audit log lines for [`Flags::AUDITED`] commands.
+//! The audit log's lines for [`Flags::AUDITED`] commands, and the counting of repeats in a flood.
 //!
 //! **Invariant:** arguments marked as secret are never logged.
 //!
@@ -7,80 +7,130 @@
 use std::collections::BTreeMap;
 
 use slotward_resp::Args;
-use slotward_types::UnixMillis;
+use slotward_types::{UnixMillis, host_port};
 
 use crate::registry::{CommandId, Registry};
 
-/// Per-command rate limit, so that a client looping on one command can neither fill the disk nor
-/// hide other commands.
-const LINES_PER_MINUTE: u32 = 30;
-const MINUTE_MS: i64 = 60_000;
 /// Maximum bytes per logged argument, and maximum arguments per line.
 const ARG_BYTES_MAX: usize = 100;
 const ARGS_MAX: usize = 16;
+const ERROR_BYTES_MAX: usize = 500;
+/// The number of commands in a minute after which repeats are only counted.
+const FLOOD_COMMANDS: u64 = 1000;
+/// Maximum number of actions with a count. Each repeat of a further one is logged.
+const ACTIONS_MAX: usize = 1000;
+const MINUTE_MS: u64 = 60_000;
 
-/// Per-command rate limiter for audit lines.
-#[derive(Debug, Default)]
-pub struct AuditLimit(BTreeMap<CommandId, RateWindow>);
-
+/// An executed command, with its texts redacted and truncated.
 #[derive(Debug)]
-struct RateWindow {
-    started_at: UnixMillis,
-    lines: u32,
-    suppressed: u64,
+pub struct AuditLine {
+    /// What was done, and by whom.
+    pub action: AuditAction,
+    /// The client's name.
+    pub name: String,
+    /// The error reply.
+    pub error: Option<String>,
 }
 
-impl RateWindow {
-    /// The window also ends if the clock goes backwards.
-    fn is_expired(&self, now: UnixMillis) -> bool {
-        !(0..MINUTE_MS).contains(&(now.0 - self.started_at.0))
-    }
+/// The part of a line that its repeats have in common.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct AuditAction {
+    /// The command with its arguments.
+    pub command: String,
+    /// The client's user.
+    pub user: Option<String>,
+    /// The client's address without the port, which changes with each connection.
+    pub host: String,
+    /// Whether the reply was an error.
+    pub is_rejected: bool,
 }
 
-impl AuditLimit {
-    /// Whether to log this execution. Otherwise it is counted as suppressed.
-    pub fn should_log(&mut self, id: CommandId, now: UnixMillis) -> bool {
-        let new = RateWindow { started_at: now, lines: 0, suppressed: 0 };
-        let window = self.0.entry(id).or_insert(new);
-        if window.is_expired(now) {
-            window.started_at = now;
-            window.lines = 0;
-        }
-        let within_limit = window.lines < LINES_PER_MINUTE;
-        if within_limit {
-            window.lines += 1;
-        } else {
-            window.suppressed += 1;
-        }
-        within_limit
-    }
+/// The sender of an audited command.
+#[derive(Debug, Clone, Copy)]
+pub struct AuditClient<'a> {
+    /// The name of its user.
+    pub user: Option<&'a [u8]>,
+    /// Its address.
+    pub address: &'a str,
+    /// Its name.
+    pub name: &'a str,
+}
 
-    /// Takes the per-command counts of suppressed lines from finished windows. Call periodically.
-    pub fn take_suppressed(&mut self, now: UnixMillis) -> Vec<(CommandId, u64)> {
-        let mut suppressed = Vec::new();
-        self.0.retain(|id, window| {
-            let is_expired = window.is_expired(now);
-            if is_expired && window.suppressed > 0 {
-                suppressed.push((*id, window.suppressed));
+/// Keeps a client that loops on a command from filling the disk, without letting it hide another.
+///
+/// **Invariant:** in each minute, every distinct command that a user runs from a host has a line.
+#[derive(Debug, Default)]
+pub struct AuditRepeats {
+    minute_start_ms: i64,
+    commands: u64,
+    counts: BTreeMap<AuditAction, u64>,
+}
+
+impl AuditRepeats {
+    /// Returns the command's line, or counts the command as a repeat.
+    pub fn record(
+        &mut self,
+        registry: &Registry,
+        (id, argv): (CommandId, Args<'_>),
+        client: AuditClient<'_>,
+        error: Option<&str>,
+    ) -> Option<AuditLine> {
+        let action = AuditAction {
+            command: format_audit_command(registry, id, argv),
+            user: client.user.map(|user| truncated(user, ARG_BYTES_MAX)),
+            host: host_port::host(client.address).to_owned(),
+            is_rejected: error.is_some(),
+        };
+        self.commands += 1;
+        if self.commands > FLOOD_COMMANDS {
+            let mut repeated = action.clone();
+            if action.is_rejected {
+                // Any user could make up invalid arguments without end.
+                repeated.command = registry.full_name(id).replace('|', " ");
             }
-            !is_expired
-        });
-        suppressed
+            if let Some(count) = self.counts.get_mut(&repeated) {
+                *count += 1;
+                return None;
+            }
+            if self.counts.len() < ACTIONS_MAX {
+                self.counts.insert(repeated, 0);
+            }
+        }
+        let error = error.map(|error| format_audit_error(registry, id, argv, error));
+        Some(AuditLine {
+            action,
+            name: truncated(client.name.as_bytes(), ARG_BYTES_MAX),
+            error: error.map(|error| truncated(error.as_bytes(), ERROR_BYTES_MAX)),
+        })
     }
+
+    /// If the minute is over, starts the next one and returns the repeats that were counted.
+    pub fn take_counts(&mut self, now: UnixMillis) -> Vec<(AuditAction, u64)> {
+        if now.0.abs_diff(self.minute_start_ms) < MINUTE_MS {
+            return Vec::new();
+        }
+        let next = AuditRepeats { minute_start_ms: now.0, ..AuditRepeats::default() };
+        std::mem::replace(self, next).counts.into_iter().filter(|(_, count)| *count > 0).collect()
+    }
+}
+
+fn truncated(text: &[u8], bytes_max: usize) -> String {
+    let mut shown = String::from_utf8_lossy(&text[..text.len().min(bytes_max)]).into_owned();
+    if text.len() > bytes_max {
+        shown.push('…');
+    }
+    shown
 }
 
 /// Formats a command for the audit log: under its canonical name, redacted and truncated.
-pub fn format_audit_command(registry: &Registry, id: CommandId, argv: Args<'_>) -> String {
+fn format_audit_command(registry: &Registry, id: CommandId, argv: Args<'_>) -> String {
     let name = registry.full_name(id);
     let words = name.split('|').count();
     let mut text = name.replace('|', " ");
     let secrets = &registry.command(id).secrets;
     for arg in secrets.redacted_for_audit(argv).skip(words).take(ARGS_MAX) {
         text.push(' ');
-        text.push_str(&String::from_utf8_lossy(&arg[..arg.len().min(ARG_BYTES_MAX)]));
-        if arg.len() > ARG_BYTES_MAX {
-            text.push('…');
-        }
+        text.push_str(&truncated(arg, ARG_BYTES_MAX));
     }
     if argv.len() > words + ARGS_MAX {
         text.push_str(&format!(" … ({} more)", argv.len() - words - ARGS_MAX));
@@ -89,12 +139,7 @@ pub fn format_audit_command(registry: &Registry, id: CommandId, argv: Args<'_>) 
 }
 
 /// Formats an error for the audit log. Errors quote arguments, which may be secret.
-pub fn format_audit_error(
-    registry: &Registry,
-    id: CommandId,
-    argv: Args<'_>,
-    error: &str,
-) -> String {
+fn format_audit_error(registry: &Registry, id: CommandId, argv: Args<'_>, error: &str) -> String {
     match (error.split_once('\''), error.rsplit_once('\'')) {
         (Some((before, rest)), Some((_, after)))
             if rest != after && !registry.command(id).secrets.secret_indexes(argv).is_empty() =>
@@ -114,25 +159,21 @@ mod tests {
     use crate::secrets::Secrets;
 
     #[test]
-    fn rate_limit_is_per_command() {
-        let (storm, other) = (CommandId(1), CommandId(2));
-        let mut limit = AuditLimit::default();
-        let lines = (0..1000).filter(|ms| limit.should_log(storm, UnixMillis(*ms))).count();
-        assert_eq!(lines, LINES_PER_MINUTE as usize);
-        assert!(limit.should_log(other, UnixMillis(1000)));
-        assert!(limit.take_suppressed(UnixMillis(59_999)).is_empty(), "the minute is not over");
-        let suppressed = 1000 - u64::from(LINES_PER_MINUTE);
-        assert_eq!(limit.take_suppressed(UnixMillis(60_000)), [(storm, suppressed)]);
-        assert!(limit.take_suppressed(UnixMillis(200_000)).is_empty(), "reported only once");
-        assert!(limit.0.is_empty() && limit.should_log(storm, UnixMillis(200_000)));
-    }
-
-    #[test]
-    fn suppressed_count_survives_into_the_next_window() {
-        let mut limit = AuditLimit::default();
-        (0..=LINES_PER_MINUTE).for_each(|_| _ = limit.should_log(CommandId(1), UnixMillis(0)));
-        assert!(limit.should_log(CommandId(1), UnixMillis(60_000)));
-        assert_eq!(limit.take_suppressed(UnixMillis(120_000)), [(CommandId(1), 1)]);
+    fn repeats_are_reported_once_when_the_minute_is_over() {
+        static FLUSH: Command = Command { name: "flush", run: Run::Node, ..Command::BLANK };
+        let registry = Registry::from_commands([&FLUSH]);
+        let argv = OwnedArgs::from_iter(["flush".as_bytes()]);
+        let client = AuditClient { user: None, address: "host:1", name: "" };
+        let mut repeats = AuditRepeats::default();
+        let is_logged = |repeats: &mut AuditRepeats| {
+            repeats.record(&registry, (CommandId(0), argv.as_args()), client, None).is_some()
+        };
+        let lines = (0..5000).filter(|_| is_logged(&mut repeats)).count() as u64;
+        assert_eq!(lines, FLOOD_COMMANDS + 1);
+        assert!(repeats.take_counts(UnixMillis(59_999)).is_empty());
+        assert_eq!(repeats.take_counts(UnixMillis(60_000))[0].1, 5000 - lines);
+        assert!(is_logged(&mut repeats));
+        assert!(repeats.take_counts(UnixMillis(120_000)).is_empty());
     }
 
     #[test]

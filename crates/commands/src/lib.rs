@@ -64,7 +64,7 @@ mod zset;
 pub use access_scope::{AccessScope, Channels, Databases};
 pub use active::{KeyspaceStore, Merge, unmergeable_error};
 pub use arg::{Arg, ArgKind};
-pub use audit::{AuditLimit, format_audit_command, format_audit_error};
+pub use audit::{AuditAction, AuditClient, AuditLine, AuditRepeats};
 pub use blocking::WaitFor;
 pub use call::{Call, IndirectAccess};
 pub use changes::{Changes, KeyChange};

@@ -60,7 +60,7 @@ pub(crate) async fn run(worker: Rc<Worker>) {
             drop(slotward_tasks::spawn_blocking(move || node.refresh_machine()));
         }
         node.observe.tick(clock::unix_now());
-        node.observe.audit.tick(node.commands.registry(), clock::unix_now());
+        node.observe.audit.tick(clock::unix_now());
         node.evict_clients();
         check_clients(node, &mut client_cursor, &mut unauthenticated);
         maintain_security(node);

@@ -1,14 +1,18 @@
 //! Writes the log on a thread of its own, so that a hung disk or a full pipe blocks no other thread.
 //!
-//! A caller normally waits until its line is written, so a crash loses none. Once a line has waited
-//! too long, callers stop waiting until the output has caught up.
+//! A caller normally waits until its line is written, so a crash loses none. Once the output is too
+//! slow, callers stop waiting until it has caught up.
 
 use std::io::{self, Write};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-/// Maximum wait for a line. It is well below the lease, which the caller may have to renew.
+/// Maximum wait for all slow lines of a period, so that many lines hold a caller up no longer than
+/// one. It is well below the lease, which the caller may have to renew.
 const WAIT_MAX: Duration = Duration::from_millis(200);
+const WAIT_PERIOD: Duration = Duration::from_secs(2);
+/// Shorter waits do not count. They keep a burst from outrunning a healthy output.
+const SLOW_WAIT: Duration = Duration::from_millis(1);
 /// While the output is stalled, lines beyond this size are dropped.
 const PENDING_BYTES_MAX: usize = 1 << 20;
 
@@ -28,6 +32,20 @@ struct State {
     written: u64,
     dropped: u64,
     is_stalled: bool,
+    period_start: Option<Instant>,
+    /// The total wait for slow lines in this period.
+    waited: Duration,
+}
+
+impl State {
+    /// How long a caller may wait for its line.
+    fn wait_limit(&mut self, now: Instant) -> Duration {
+        if self.period_start.is_none_or(|start| now.duration_since(start) >= WAIT_PERIOD) {
+            self.period_start = Some(now);
+            self.waited = Duration::ZERO;
+        }
+        WAIT_MAX.saturating_sub(self.waited).max(SLOW_WAIT)
+    }
 }
 
 impl LogQueue {
@@ -90,10 +108,16 @@ impl Write for &LogQueue {
         state.pending.push(line.to_vec());
         state.pending_bytes += line.len();
         state.queued += 1;
+        let start = Instant::now();
+        let limit = state.wait_limit(start);
         drop(state);
         self.has_pending.notify_one();
         if !is_stalled {
-            self.wait_until_written(WAIT_MAX);
+            self.wait_until_written(limit);
+            let wait = start.elapsed();
+            if wait > SLOW_WAIT {
+                self.lock().waited += wait;
+            }
         }
         Ok(line.len())
     }
@@ -108,6 +132,27 @@ mod tests {
     use std::io::Read;
 
     use super::*;
+
+    #[test]
+    fn a_slow_output_does_not_set_the_pace_of_a_burst() {
+        struct Slow;
+        impl Write for Slow {
+            fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+                std::thread::sleep(WAIT_MAX / 4);
+                Ok(line.len())
+            }
+
+            fn flush(&mut self) -> io::Result<()> {
+                Ok(())
+            }
+        }
+        let queue = LogQueue::start(Slow).unwrap();
+        for _ in 0..200 {
+            (&*queue).write_all(b"line").unwrap();
+        }
+        let state = queue.lock();
+        assert!(state.queued == 200 && state.written < 100, "{} were awaited", state.written);
+    }
 
     #[test]
     fn a_blocked_output_holds_up_no_caller_and_little_memory() {

@@ -1,17 +1,17 @@
 //! The audit log: one line per audited command, with the client that sent it.
 
-use std::sync::Mutex;
+use std::sync::{Mutex, MutexGuard};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use slotward_commands::{AuditLimit, CommandId, Flags, format_audit_command, format_audit_error};
+use slotward_commands::{AuditClient, AuditRepeats, CommandId, Flags};
 use slotward_types::UnixMillis;
 
-use super::commands::{Call, HandlerResult, printable};
+use super::commands::{Call, HandlerResult};
 use super::table::TABLE;
 
-/// Rate-limits audit lines and counts the suppressed ones.
+/// Counts the repeats in a flood of audited commands.
 #[derive(Debug, Default)]
-pub(super) struct Audit(Mutex<AuditLimit>);
+pub(super) struct Audit(Mutex<AuditRepeats>);
 
 fn now() -> UnixMillis {
     let now = SystemTime::now().duration_since(UNIX_EPOCH);
@@ -19,40 +19,47 @@ fn now() -> UnixMillis {
 }
 
 impl Audit {
-    fn should_log(&self, id: CommandId) -> bool {
-        self.0.lock().expect("the lock is not poisoned").should_log(id, now())
+    fn repeats(&self) -> MutexGuard<'_, AuditRepeats> {
+        self.0.lock().expect("the lock is not poisoned")
     }
 
-    /// Logs the number of suppressed lines. Call periodically.
+    /// Logs the counts of repeats. Call periodically.
     pub(super) fn tick(&self) {
-        let suppressed = self.0.lock().expect("the lock is not poisoned").take_suppressed(now());
-        for (id, count) in suppressed {
-            let command = TABLE.registry.full_name(id).replace('|', " ");
-            tracing::info!(command, count, "audit: more of the same within a minute, left out");
+        let counts = self.repeats().take_counts(now());
+        for (action, count) in counts {
+            tracing::info!(
+                command = action.command,
+                user = action.user,
+                host = action.host,
+                rejected = action.is_rejected,
+                count,
+                "audit: repeated within a minute"
+            );
         }
     }
 }
 
-/// Logs an executed command if it is audited.
+/// Logs or counts an executed command if it is audited.
 pub(super) fn record(call: &Call<'_>, id: CommandId, result: &HandlerResult) {
-    let is_audited = TABLE.registry.command(id).flags.contains(Flags::AUDITED) && !call.skip_audit;
-    if !is_audited || !call.server.audit.should_log(id) {
+    if call.skip_audit || !TABLE.registry.command(id).flags.contains(Flags::AUDITED) {
         return;
     }
     let session = &*call.session;
-    let user = session.user.as_deref().map(|name| printable(name, 128));
+    let client = AuditClient {
+        user: session.user.as_deref(),
+        address: &session.address,
+        name: &session.name,
+    };
+    let error = result.as_ref().err().map(String::as_str);
+    let line = call.server.audit.repeats().record(&TABLE.registry, (id, call.args), client, error);
+    let Some(line) = line else { return };
     tracing::info!(
-        command = format_audit_command(&TABLE.registry, id, call.args),
-        user,
+        command = line.action.command,
+        user = line.action.user,
         client = session.id,
         address = session.address,
-        name = session.name,
-        error = result.as_ref().err().map(|error| format_audit_error(
-            &TABLE.registry,
-            id,
-            call.args,
-            error
-        )),
+        name = line.name,
+        error = line.error,
         "audit"
     );
 }

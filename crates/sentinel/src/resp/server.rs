@@ -21,8 +21,8 @@ use tokio::sync::watch;
 
 use super::audit::Audit;
 use super::clients::Client;
-use super::sentinel::NO_MAJORITY;
 use super::commands::{self, Call, FollowUp, HandlerResult};
+use super::sentinel::NO_MAJORITY;
 use super::session::Session;
 use super::{translate, users, watched};
 use crate::config::SentinelConfig;
@@ -179,7 +179,7 @@ pub(crate) async fn serve(server: Arc<Server>, tls: Option<Arc<Tls>>, listener: 
     let mut spare_fd = SpareDescriptor::default();
     // A TLS client cannot be sent an error without a handshake.
     let reply: &[u8] = if tls.is_some() { b"" } else { MAX_CLIENTS_ERROR };
-    let mut audit_timer = tokio::time::interval(Duration::from_secs(60));
+    let mut audit_timer = tokio::time::interval(Duration::from_secs(5));
     let mut grace_timer = tokio::time::interval(AUTH_GRACE);
     let mut last_id = 0;
     let mut handshakes = Handshakes::default();

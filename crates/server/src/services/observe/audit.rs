@@ -1,21 +1,18 @@
 //! The audit log: one line for each audited command, with the client that sent it.
 
 use parking_lot::Mutex;
-use slotward_commands::{
-    AuditLimit, CommandId, Registry, format_audit_command, format_audit_error,
-};
+use slotward_commands::{AuditClient, AuditRepeats, CommandId, Registry};
 use slotward_resp::Args;
 use slotward_types::UnixMillis;
 
-use crate::platform::clock;
 use crate::services::clients::Client;
 
-/// Writes rate-limited audit lines, and reports how many were suppressed.
+/// Writes audit lines, and the counts of repeats in a flood.
 #[derive(Debug, Default)]
-pub(crate) struct Audit(Mutex<AuditLimit>);
+pub(crate) struct Audit(Mutex<AuditRepeats>);
 
 impl Audit {
-    /// Logs a command, subject to the rate limit.
+    /// Logs or counts a command.
     pub(crate) fn record(
         &self,
         registry: &Registry,
@@ -23,27 +20,36 @@ impl Audit {
         client: &Client,
         error: Option<&str>,
     ) {
-        if !self.0.lock().should_log(id, clock::unix_now()) {
-            return;
-        }
         let account = client.account.load();
-        let user = account.as_ref().map(|account| String::from_utf8_lossy(&account.name));
+        let address = client.address();
+        let names = client.names.lock();
+        let user = account.as_ref().map(|account| &account.name[..]);
+        let sender = AuditClient { user, address: &address, name: names.name.as_str() };
+        let Some(line) = self.0.lock().record(registry, (id, argv), sender, error) else { return };
+        drop(names);
         tracing::info!(
-            command = format_audit_command(registry, id, argv),
-            user = user.as_deref(),
+            command = line.action.command,
+            user = line.action.user,
             client = client.id,
-            address = &*client.address(),
-            name = client.names.lock().name.as_str(),
-            error = error.map(|error| format_audit_error(registry, id, argv, error)),
+            address = &*address,
+            name = line.name,
+            error = line.error,
             "audit"
         );
     }
 
-    /// Logs the counts of suppressed lines. Call periodically.
-    pub(crate) fn tick(&self, registry: &Registry, now: UnixMillis) {
-        for (id, count) in self.0.lock().take_suppressed(now) {
-            let command = registry.full_name(id).replace('|', " ");
-            tracing::info!(command, count, "audit: more of the same within a minute, left out");
+    /// Logs the counts of repeats. Call periodically.
+    pub(crate) fn tick(&self, now: UnixMillis) {
+        let counts = self.0.lock().take_counts(now);
+        for (action, count) in counts {
+            tracing::info!(
+                command = action.command,
+                user = action.user,
+                host = action.host,
+                rejected = action.is_rejected,
+                count,
+                "audit: repeated within a minute"
+            );
         }
     }
 }
