@@ -75,7 +75,7 @@ def test_a_switch_to_an_incomplete_copy_can_be_taken_back(folder):
 
 def test_a_new_password_in_the_primary_does_not_lock_the_follower_out(folder):
     login = ("--user", "member", "on", ">old", "~*", "&*", "+@all", "--masteruser", "member", "--masterauth", "old")
-    with two_regions(folder, (1, 2), follow=False, options=login) as (east, west):
+    with two_regions(folder, (1, 2), follow=False, replicas=1, options=login) as (east, west):
         west.run("follow", "--source", east.source, "--with-users")
 
         def accepts(node, word):
@@ -87,9 +87,8 @@ def test_a_new_password_in_the_primary_does_not_lock_the_follower_out(folder):
         def assert_replicates(key):
             for node in west.nodes:
                 node.call("CLIENT", "KILL", "TYPE", "replica")
-            keys = east.masters()[0].call("DBSIZE")
-            east.call("SET", key, 1)
-            eventually(lambda: [node.call("DBSIZE") for node in west.nodes].count(keys + 1) == len(west.nodes), key)
+            east.write(key, 7)
+            wait_equal(east, west)
 
         east.run("password", "member", "--new-pass", "new")
         assert "region west" in "".join(east.tool("password", "member", "--new-pass", "new", "--end-old")[1:])

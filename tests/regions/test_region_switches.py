@@ -117,7 +117,7 @@ def test_a_switch_without_a_majority_of_sentinels_is_refused_and_does_not_happen
     with two_regions(folder) as (east, west):
         west.wait_following()
         west.sentinels[0].signal(signal.SIGSTOP)
-        reply = Client(west.nodes[0]).call("SLOTWARD", "REGIONS", "SWITCH", "FORCE")
+        reply = Client(west.nodes[0]).call("SLOTWARD", "SWITCH", "FORCE")
         assert isinstance(reply, Error) and b"majority" in reply, reply
         west.sentinels[0].signal(signal.SIGCONT)
         eventually(lambda: west.nodes[0].call("SLOTWARD", "SETTINGS", "SET", "timeout", 100), "a later commit")
