@@ -154,7 +154,7 @@ def is_paused(node, key):
 
 def test_an_import_does_not_deadlock_with_a_paused_export_and_a_snapshot(folder):
     lease = ("--lease-ms", 60_000, "--down-after-ms", 70_000)
-    cluster = harness.Cluster(folder, options=("--write-acks", "insync"), sentinel_options=lease, sentinel_count=1)
+    cluster = harness.Cluster(folder, sentinel_options=lease, sentinel_count=1)
     try:
         cluster.start()
         cluster.create()
@@ -174,12 +174,13 @@ def test_an_import_does_not_deadlock_with_a_paused_export_and_a_snapshot(folder)
         # Applying this must not queue for the multi-slot lock, which the pause holds and the snapshot waits for.
         script = "#!lua flags=allow-cross-slot-keys\nredis.call('SET', 'a', 1) redis.call('SET', 'e', 1)"
         source.call("EVAL", script, 0)
-        # The pause needs the sentinel, and an in-sync commit needs the target's replica. Without both, the pause lasts.
+        # The pause needs the sentinel, and the commit needs the target's replica to have the last write.
         sentinel.signal(signal.SIGSTOP)
         node.call("CONFIG", "SET", "slot-migration-bytes-per-second", 0)
         eventually(lambda: witness.call("DBSIZE") == 1, "the copy")
         target.wait_replicated(1)
         witness.signal(signal.SIGSTOP)
+        node.call("SET", "b", "x" * 1000)
         sentinel.signal(signal.SIGCONT)
         eventually(lambda: is_paused(node, "b"), "the pause")
         sentinel.signal(signal.SIGSTOP)
