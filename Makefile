@@ -126,7 +126,7 @@ soak: build test-tools
 	cargo xtask sim --regions $(or $(SEEDS),20000)
 	cargo xtask sim --active $(or $(SEEDS),20000)
 	DISCOVERY_ROUNDS=20 $(PYTEST) -q --real-timing tests/sentinel/test_discovery.py
-	$(PYTEST) -q -s tests/long/move_kills.py
+	$(PYTEST) -q -s tests/long/move_kills.py tests/long/interrupted_copies.py
 	MAX_PAUSE_MS=900 $(PYTEST) -q -s --real-timing tests/migration/test_clusters.py
 	KEYS=1000000 $(PYTEST) -q -s tests/tools/test_transfer.py -k memory
 	KEYS=1000000 $(PYTEST) -q tests/tools/test_verify.py

@@ -5,12 +5,14 @@ import pathlib
 
 import pytest
 
-from support.harness import HOST, eventually
+from support.harness import HOST, PlainGroup, eventually
 from support.resp import Connection, Error, Status, encode
+from support.shards import pair
 
 # Moves 100 once somebody subscribes to `approved`. The third key makes it impossible to undo if its value is large.
 TRANSFER = """redis.call('DECRBY', KEYS[1], 100)
     redis.call('APPEND', KEYS[3], 'x')
+    redis.call('DBSIZE')
     repeat for i = 1, 1e5 do end until redis.call('PUBSUB', 'NUMSUB', 'approved')[2] > 0
     return redis.call('INCRBY', KEYS[2], 100)"""
 LIBRARY = f"#!lua name=bank\nredis.register_function('transfer', function(KEYS) {TRANSFER} end)"
@@ -78,7 +80,8 @@ def test_shutdown_nosave_discards_a_stuck_script(start_node, kind, journal):
 
 def test_a_stuck_script_is_undone_or_left_out_of_the_final_snapshot(start_node):
     """The three nodes wait at the same time."""
-    undone, refusing, unsaved = nodes = [start_node(*OPTIONS, "--save", "3600 1") for _ in range(3)]
+    undone, refusing, unsaved = nodes = [start_node(*OPTIONS, "--save", "3600 1", "--shutdown-timeout", 6)
+                                         for _ in range(3)]
     unsaved.call("MSET", "from", 100, "to", 0, "attempts", 0)
     unsaved.call("SAVE")
     clients = [begin_transfer(node, "script", "small" if node is undone else "large") for node in nodes]
@@ -123,6 +126,21 @@ def test_a_role_change_undoes_a_script_or_waits_for_it(start_node, kind, journal
     assert accounts(node.start()) == expected
 
 
+def test_a_manual_failover_undoes_a_stuck_script(folder):
+    group = PlainGroup(folder, nodes=2, options=OPTIONS, sentinel_count=1)
+    try:
+        old, new = pair(group.start())
+        client = begin_transfer(old, "function", "small")
+        (name,) = group.sentinels[0].client().sentinel_masters()
+        group.sentinels[0].call("SENTINEL", "FAILOVER", name)
+        eventually(lambda: new.info("replication")["role"] == "master", "the handover")
+        for node in (old, new):
+            assert eventually(lambda node=node: accounts(node), "the accounts") == UNTOUCHED
+        client.close()
+    finally:
+        group.kill()
+
+
 DEBIT = "redis.call('DECRBY', 'from', 100) redis.call('HSET', 'transfer', 'state', 'begun') "
 BEYOND_LIMITS = {
     "data": [("EVAL", DEBIT + "for i = 1, 1000 do redis.call('SETRANGE', 'part' .. i, 4e6, 'x') end", 0)],
@@ -144,6 +162,19 @@ def test_a_memory_limit_leaves_no_write(start_node):
         node.wait_replicated(1)
         for copy in (node, replica):
             assert (accounts(copy), copy.call("DBSIZE")) == (UNTOUCHED, 3), limit
+
+
+def test_errors_that_redis_has_too_undo_nothing(start_node, start_redis):
+    cleanup = "if redis.pcall('SET', 'k', 1).err then redis.call('DEL', 'a') return redis.error_reply('full') end"
+    for server in (start_node(), start_redis()):
+        client = Connection(server.port)
+        client.call("MSET", "a", 1, "b", 1)
+        for command in [("MULTI",), ("DEL", "b"), ("EVAL", "return redis.error_reply('OOM my quota')", 0)]:
+            client.call(*command)
+        assert client.call("EXEC")[0] == 1
+        client.call("CONFIG", "SET", "maxmemory", 1)
+        assert isinstance(client.call("EVAL", cleanup, 0), Error)
+        assert client.call("DBSIZE") == 0
 
 
 def test_a_script_that_fails_by_itself_keeps_its_writes_as_in_redis(start_node, start_redis):

@@ -39,6 +39,18 @@ def test_a_full_replica_never_holds_two_data_sets(start_node, mode):
     assert ("receiving the RDB to disk" in replica.log) == (mode == "auto")
 
 
+def test_one_huge_value_is_not_decoded_beside_the_old_data(start_node):
+    master = start_node(*OPTIONS, "--rdbcompression", "no")
+    for _ in range(80):
+        master.call("RPUSH", "huge", *[b"x" * 1000] * 1000)
+    replica = filled(start_node, "old")
+    peak = peak_bytes(replica)
+    replica.call("REPLICAOF", HOST, master.port)
+    eventually(lambda: is_up(replica), "the full sync")
+    assert replica.call("LLEN", "huge") == 80_000
+    assert_no_second_copy(replica, peak)
+
+
 def test_debug_reload_never_holds_two_data_sets(start_node):
     node = filled(start_node, "key")
     digest, peak = node.call("DEBUG", "DIGEST"), peak_bytes(node)
@@ -55,12 +67,20 @@ def test_the_master_dies_during_the_transfer(start_node, mode, keys_left):
     master.call("DEBUG", "POPULATE", 20_000, "new", 1000)
     replica = start_node("--repl-diskless-load", mode)
     replica.call("SET", "old", 1)
+    replica.call("CONFIG", "SET", "save", "3600 1")
+    replica.call("SAVE")
     replica.call("REPLICAOF", HOST, master.port)
     eventually(lambda: replica.info("replication").get("master_sync_read_bytes", 0) > 0, "the transfer")
     eventually(lambda: replica.info("persistence")["loading"] != keys_left, "the old data to be dropped, or kept")
     master.kill()
-    replica.call("REPLICAOF", "NO", "ONE")
-    assert replica.call("DBSIZE") == keys_left
+    eventually(lambda: "ended early" in replica.log, "the failure")
+    if keys_left:
+        assert replica.call("KEYS", "*") == ["old"]
+    else:
+        with pytest.raises(redis.BusyLoadingError):
+            replica.call("GET", "old")
+    assert replica.stop() == 0
+    assert replica.start().call("KEYS", "*") == ["old"]
 
 
 def test_a_promotion_completes_a_load_that_has_dropped_the_old_data(start_node):

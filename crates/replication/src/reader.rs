@@ -52,6 +52,11 @@ pub struct ReaderHandle {
 }
 
 impl ReaderHandle {
+    /// See [`LogReader::is_lost`].
+    pub fn is_lost(&self) -> bool {
+        self.shared.lost.load(Acquire)
+    }
+
     /// Frees the bytes that the log retains for the reader, which is lost from then on.
     pub fn abandon(&self) {
         self.shared.mark_lost();

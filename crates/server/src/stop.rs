@@ -23,8 +23,6 @@ const PAUSE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 const SCRIPT_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Scripts get half of `shutdown-timeout` to finish, and at least this long.
 const SCRIPT_WAIT_MIN: Duration = Duration::from_secs(5);
-/// Shorter scripts are never interrupted, because clients go on calling them during a handover.
-const INTERRUPTED_RUN_TIME_MIN: Duration = Duration::from_secs(1);
 /// A script that is still running this long after it was asked to stop cannot be undone.
 const UNDO_TIME_MAX: Duration = Duration::from_secs(1);
 
@@ -106,13 +104,26 @@ async fn interrupt_scripts(node: &Node) {
     let wait_max = SCRIPT_WAIT_MIN.max(timeout / 2);
     loop {
         tokio::time::sleep(SCRIPT_POLL_INTERVAL).await;
+        let elapsed = requested_at.elapsed();
         // The `BUSY` error advises `SHUTDOWN NOSAVE` to end a script.
         let is_urgent = node.process.shutdown.options().save == Some(false);
-        if (is_urgent || requested_at.elapsed() >= wait_max)
-            && node.scripts.ask_to_stop(INTERRUPTED_RUN_TIME_MIN) >= UNDO_TIME_MAX
-        {
+        if !is_urgent && elapsed < wait_max {
+            continue;
+        }
+        let is_stuck = node.scripts.ask_to_stop() >= UNDO_TIME_MAX;
+        // Giving up would lose writes, so the script gets all the time that there is.
+        if is_stuck && (elapsed >= timeout || !needs_snapshot(node)) {
             return;
         }
+    }
+}
+
+/// Whether the shutdown must save a snapshot, because it was asked to or there is no AOF.
+fn needs_snapshot(node: &Node) -> bool {
+    let options = node.process.shutdown.options();
+    match node.persistence.aof.phase() {
+        Phase::On => options.save == Some(true),
+        Phase::Starting | Phase::Off => saves::saves_on_shutdown(node, options),
     }
 }
 
@@ -120,10 +131,7 @@ async fn interrupt_scripts(node: &Node) {
 /// taken. Returns `None` if the shutdown is refused.
 async fn exit_around_script(node: &Node, is_signal: bool) -> Option<Exit> {
     let options = node.process.shutdown.options();
-    let needs_snapshot = match node.persistence.aof.phase() {
-        Phase::On => options.save == Some(true),
-        Phase::Starting | Phase::Off => saves::saves_on_shutdown(node, options),
-    };
+    let needs_snapshot = needs_snapshot(node);
     // A supervisor would kill the process next, but a client can choose.
     if needs_snapshot && !is_signal && !options.force {
         tracing::warn!(

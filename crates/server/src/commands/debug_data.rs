@@ -9,6 +9,7 @@ use slotward_persistence::Disk;
 use slotward_types::Millis;
 use tokio::sync::oneshot;
 
+use crate::execution::admission::LOADING;
 use crate::execution::call::{CommandResult, NodeCall};
 use crate::node::Node;
 use crate::persistence::load::{self, ExpiredKeyPolicy, LoadError, LoadProgress};
@@ -45,6 +46,9 @@ pub(super) async fn reload(call: &mut NodeCall<'_>) -> CommandResult {
         }
     }
     let node = call.node.clone();
+    if node.persistence.loading.is_active() {
+        return Err(CmdError::text(LOADING));
+    }
     let _pause = PauseGuard::new(&node).await;
     // A file that was just saved has the same keys, so it can overwrite them one by one.
     let is_in_place = flush && !has_room_for_a_copy(&node);

@@ -324,7 +324,7 @@ impl<'w> Applier<'w> {
             failures.extend(self.failure.take().map(|error| Failure { unit, error }));
             drop(locked);
             if self.last_tick.since(slice_start) > slice_ticks {
-                worker.node.replication.applied_slices.fetch_add(1, Ordering::Relaxed);
+                worker.node.replication.work_steps.fetch_add(1, Ordering::Relaxed);
                 tokio::task::yield_now().await;
                 slice_start = Ticks::now();
                 self.last_tick = slice_start;

@@ -24,7 +24,7 @@ use crate::execution::parked;
 use crate::execution::pending_effects::PendingEffects;
 use crate::execution::prepare::{PreparedCommand, slots_of};
 use crate::execution::script;
-use crate::execution::undo::out_of_memory_error;
+use crate::execution::undo::limit_error;
 use crate::execution::watched::{Presence, WatchedKeys};
 use crate::node::Node;
 use crate::platform::clock::{self, Ticks};
@@ -370,9 +370,10 @@ fn run(
             continue;
         }
         let start = context.reply.len();
-        context.prepare_undo((id, context.node.commands.info(id)), argv, locked);
+        let info = *context.node.commands.info(id);
+        context.prepare_undo((id, &info), argv, locked);
         context.run_queued(id, argv, locked);
-        if abort_after_failure(batch, start, locked) {
+        if abort_after_failure(batch, (&info, start), locked) {
             return Attempt::Done;
         }
     }
@@ -394,12 +395,19 @@ fn may_exceed_memory(batch: &Batch<'_>, transaction: &Transaction) -> bool {
             || transaction.commands().any(|(id, _)| may_expand(id)))
 }
 
-/// Undoes the transaction if the node has cut short one of its commands. The last one's reply begins
-/// at `start`. Returns whether the transaction has ended.
-fn abort_after_failure(batch: &mut Batch<'_>, start: usize, locked: &mut Locked<'static>) -> bool {
+/// Undoes the transaction if the node has cut short one of its writes or scripts. Takes the last
+/// command and the start of its reply. Returns whether the transaction has ended.
+fn abort_after_failure(
+    batch: &mut Batch<'_>,
+    (info, start): (&CommandInfo, usize),
+    locked: &mut Locked<'static>,
+) -> bool {
     let mut context = batch.context();
     let reply = context.reply.as_bytes().get(start..).unwrap_or_default();
-    if let Some(text) = out_of_memory_error(reply).map(str::to_owned) {
+    if matches!(info.exec, Exec::Data(_))
+        && info.flags.contains(Flags::WRITE)
+        && let Some(text) = limit_error(reply).map(str::to_owned)
+    {
         context.note_failure(&text);
     }
     let Some(error) = context.failure_to_undo().map(execabort_error) else { return false };

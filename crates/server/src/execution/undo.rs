@@ -1,7 +1,7 @@
 //! Undoes a script or transaction that the node has interrupted.
 //!
 //! Before each write, the log keeps a copy of the key. Copying must stay cheap, so a change to a
-//! large value, or by a command that reaches beyond its keys, makes the log incomplete. Such a script
+//! large value, or a write that reaches beyond its keys, makes the log incomplete. Such a script
 //! is never interrupted: it runs to its end, or until the process exits.
 //!
 //! **Invariant:** while an undo log is open, the slots of its keys stay locked, and none of their
@@ -14,8 +14,10 @@ use slotward_keyspace::{Db, DbIndex, ExpiryPolicy, Locked, SavedKey};
 use slotward_resp::{Args, ErrorCode};
 use smallvec::SmallVec;
 
+use crate::execution::admission::OUT_OF_MEMORY;
 use crate::execution::call::{CommandInfo, Exec};
 use crate::execution::execute::ExecutionContext;
+use crate::execution::pending_effects::PendingEffects;
 
 /// Copying a larger value would cost more than most commands that change it.
 const VALUE_BYTES_MAX: usize = 4 << 10;
@@ -37,6 +39,9 @@ pub(crate) struct UndoLog {
     reply_start: usize,
     /// Whether restoring the keys would revert everything.
     is_complete: bool,
+    /// The number of effects before the last command, if that was a read of keys without a copy. It
+    /// may have removed expired ones, which would be lost with the other effects.
+    effects_before_read: Option<usize>,
     has_writes: bool,
     /// The error with which the node has cut the work short.
     failure: Option<String>,
@@ -95,6 +100,7 @@ impl ExecutionContext<'_> {
         log.db = self.conn.db;
         log.reply_start = self.reply.len();
         log.is_complete = true;
+        log.effects_before_read = None;
         log.has_writes = false;
         log.failure = None;
         self.conn.undo = Some(log);
@@ -110,24 +116,36 @@ impl ExecutionContext<'_> {
         }
     }
 
-    /// Prepares to undo a command, whose keys' slots are locked. Returns whether it can be undone.
+    /// Prepares to undo a command, whose keys' slots are locked. Returns whether the log is sure to be
+    /// complete afterwards.
     pub(super) fn prepare_undo(
         &mut self,
         (id, info): (CommandId, &CommandInfo),
         argv: Args<'_>,
         locked: &mut Locked<'static>,
     ) -> bool {
-        let Some(log) = self.conn.undo.as_deref_mut().filter(|log| log.is_complete) else {
+        let can_undo = self.can_undo();
+        let effect_count = self.effect_count();
+        let Some(log) = self.conn.undo.as_deref_mut() else { return false };
+        log.is_complete = can_undo;
+        log.effects_before_read = None;
+        if !can_undo {
             return false;
-        };
+        }
         if matches!(info.exec, Exec::Node(_)) && !info.flags.accesses_data() {
-            return true;
+            // What a script may not call, such as `SUBSCRIBE`, changes the connection or the node.
+            log.is_complete = !info.flags.contains(Flags::NOSCRIPT);
+            return log.is_complete;
         }
         let admission = self.admission;
         // `PFCOUNT` is a read that updates its key.
         let is_write =
             info.flags.contains(Flags::WRITE) || info.flags.contains(Flags::MAY_REPLICATE);
         log.has_writes |= is_write;
+        if !is_write && !info.is_self_contained && !matches!(info.exec, Exec::Module(_)) {
+            log.effects_before_read = Some(effect_count);
+            return false;
+        }
         // The metadata of an active region cannot be rolled back.
         if !info.is_self_contained
             || info.flags.contains(Flags::FOLLOWS_COMPACTION_RULES)
@@ -156,7 +174,15 @@ impl ExecutionContext<'_> {
     /// Whether everything that the running script or transaction has done can be undone.
     #[inline]
     pub(super) fn can_undo(&self) -> bool {
-        self.conn.undo.as_ref().is_some_and(|log| log.is_complete)
+        self.conn.undo.as_ref().is_some_and(|log| {
+            log.is_complete
+                && log.effects_before_read.is_none_or(|count| count == self.effect_count())
+        })
+    }
+
+    #[inline]
+    fn effect_count(&self) -> usize {
+        self.conn.pending_effects.as_ref().map_or(0, PendingEffects::len)
     }
 
     /// Records that the node has ended a script or a command that would otherwise have gone on.
@@ -178,7 +204,7 @@ impl ExecutionContext<'_> {
     #[inline]
     pub(super) fn failure_to_undo(&self) -> Option<&str> {
         let log = self.conn.undo.as_deref()?;
-        log.failure.as_deref().filter(|_| log.is_complete && log.has_writes)
+        log.failure.as_deref().filter(|_| log.has_writes && self.can_undo())
     }
 
     /// Restores the keys, and discards the effects and replies since [`ExecutionContext::begin_undo`].
@@ -203,9 +229,14 @@ impl ExecutionContext<'_> {
     }
 }
 
-/// The text of a reply that is an `OOM` error.
+/// Whether an error comes from a memory limit that Redis does not have.
+pub(super) fn is_limit_error(text: &str) -> bool {
+    ErrorCode::of(text) == ErrorCode::Oom && text != OUT_OF_MEMORY
+}
+
+/// The text of a data command's reply, if [`is_limit_error`] holds for it.
 #[inline]
-pub(super) fn out_of_memory_error(reply: &[u8]) -> Option<&str> {
-    let text = std::str::from_utf8(reply.strip_prefix(b"-")?).ok()?;
-    (ErrorCode::of(text) == ErrorCode::Oom).then(|| text.trim_end())
+pub(super) fn limit_error(reply: &[u8]) -> Option<&str> {
+    let text = std::str::from_utf8(reply.strip_prefix(b"-")?).ok()?.trim_end();
+    is_limit_error(text).then_some(text)
 }

@@ -220,6 +220,7 @@ impl Node {
         self.memory.reset_target();
         self.memory_target(maxmemory);
         self.search.set_maxmemory(maxmemory, self.live.load().eviction_policy.is_some());
+        self.persistence.pressure.set_maxmemory(maxmemory);
         self.replication.set_retention(self.live.load().retention());
         self.housekeeping.defrag.wakeup.notify();
     }

@@ -75,6 +75,8 @@ pub(crate) struct ActiveSave {
 pub(crate) enum SaveRefused {
     #[error("ERR Background save already in progress")]
     Busy,
+    #[error("LOADING This replica has no data until its full sync is complete")]
+    NoData,
     #[error("ERR {0}")]
     Failed(#[from] SaveError),
 }
@@ -205,6 +207,9 @@ pub(crate) fn rdb_location(settings: &Settings) -> io::Result<(EncryptedDisk, St
 pub(crate) async fn begin(
     node: &Arc<Node>,
 ) -> Result<oneshot::Receiver<Result<(), String>>, SaveRefused> {
+    if node.persistence.loading.is_data_dropped() {
+        return Err(SaveRefused::NoData);
+    }
     let settings = node.live.load().settings.clone();
     let (directory, name) = rdb_location(&settings).map_err(SaveError::Io)?;
     let progress = node.persistence.saves.reserve()?;

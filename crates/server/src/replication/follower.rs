@@ -97,6 +97,7 @@ pub(crate) async fn run_link(worker: Rc<Worker>) {
                     worker: worker.clone(),
                     node: node.clone(),
                     target,
+                    has_dropped_data: Cell::new(false),
                     is_loading_file: Cell::new(false),
                     has_spool_failed: Cell::new(false),
                 };
@@ -111,6 +112,8 @@ pub(super) struct Follower {
     pub(super) worker: Rc<Worker>,
     pub(super) node: Arc<Node>,
     pub(super) target: Arc<ReplicationTarget>,
+    /// The running full sync has dropped the old data.
+    pub(super) has_dropped_data: Cell<bool>,
     /// The last full sync has all of its snapshot in a file, and no longer needs the master.
     pub(super) is_loading_file: Cell<bool>,
     /// The last full sync could not write that file.
@@ -186,7 +189,7 @@ impl Follower {
                 biased;
                 _ = targets.changed() => {
                     // The file is the only copy now, and this node may be the one to promote.
-                    if self.is_loading_file.get() && self.node.persistence.loading.is_data_dropped() {
+                    if self.is_loading_file.get() && self.has_dropped_data.get() {
                         drop(syncing.await);
                     }
                     Err(LinkError::Replaced)
@@ -194,7 +197,8 @@ impl Follower {
                 synced = &mut syncing => synced,
             }
         };
-        if let Err(error) = &synced
+        if self.has_dropped_data.take()
+            && let Err(error) = &synced
             && self.node.persistence.loading.is_data_dropped()
         {
             self.on_data_lost(error).await;

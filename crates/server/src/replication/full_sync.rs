@@ -1,7 +1,7 @@
 //! A replica's side of a full sync: receives the snapshot, and replaces the data set with it.
 //!
 //! **Invariant** (rule 9): a member of the in-sync set always has one whole copy. It drops its old
-//! data only once all of the new data are in memory, or in a file that is known to load.
+//! data only once all of the new data are in memory, or in a file.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use slotward_replication::{Framing, Identities, Payload, PayloadProgress, Resume
 use slotward_topology::SlotMarker;
 use slotward_types::{ReplId, ReplOffset};
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::{Instant, interval_at};
+use tokio::time::Instant;
 
 use super::bulk::RdbReceiver;
 use super::follower::{Follower, LinkError};
@@ -26,12 +26,14 @@ use super::{KEEPALIVE, divergence};
 use crate::execution::script::{self, Functions};
 use crate::persistence::load::LoadError;
 use crate::persistence::loading::CurrentLoad;
+use crate::platform::memory;
 use crate::platform::random::random_id;
 
 /// Maximum RDB chunks queued for the loader.
 const LOAD_QUEUE_CAPACITY: usize = 16;
 /// The master paces its writers only for a replica that it has recently heard from.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(200);
+const IDLE_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 const DROP_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 impl Follower {
@@ -54,10 +56,10 @@ impl Follower {
             // Writes that the master lacks exist only here. If they cannot be saved, the sync fails
             // and they stay.
             let saving = divergence::save(node, Resume { id, next: offset });
-            with_keepalive(wire, saving).await?.map_err(LinkError::Rollback)?;
+            self.with_keepalive(wire, saving).await?.map_err(LinkError::Rollback)?;
         }
         let choosing = LoadPlan::choose(node, self.has_spool_failed.take());
-        let plan = with_keepalive(wire, choosing).await?;
+        let plan = self.with_keepalive(wire, choosing).await?;
         let (drop_requests, requested) = oneshot::channel();
         let room_maker = match plan.old_data {
             OldData::Keep => None,
@@ -99,7 +101,7 @@ impl Follower {
         tracing::info!("MASTER <-> REPLICA sync: Loading DB in memory");
         let mut outcome = load::start_from_file(self.node.clone(), spooled, room_maker)?;
         // The file is a whole copy, so it is loaded even if the master has failed.
-        let loaded = match with_keepalive(wire, &mut outcome).await {
+        let loaded = match self.with_keepalive(wire, &mut outcome).await {
             Ok(loaded) => loaded,
             Err(_) => outcome.await,
         };
@@ -143,6 +145,7 @@ impl Follower {
             if !node.keyspace.has_snapshots()
                 && let Some(old) = node.barrier.run(drop_data).await
             {
+                self.has_dropped_data.set(true);
                 tracing::info!("MASTER <-> REPLICA sync: Flushing old data");
                 return old;
             }
@@ -159,7 +162,8 @@ impl Follower {
         })
     }
 
-    /// Turns this node into an empty replica, after a full sync that has dropped the data has failed.
+    /// Handles the failure of a full sync that has dropped the data. The node goes on answering
+    /// `LOADING`, which also keeps it from overwriting its files.
     pub(super) async fn on_data_lost(&self, error: &LinkError) {
         let node = &self.node;
         if self.is_in_sync_member() {
@@ -169,12 +173,13 @@ impl Follower {
             );
             std::process::exit(1);
         }
-        tracing::warn!("this replica is empty until its next full sync: {error}");
+        tracing::warn!(
+            "this replica has no data until its next full sync, or until a restart loads its files: {error}"
+        );
         let id = random_id();
         let forget_position = || {
             node.replace_metadata(None);
             node.replace_positions(None, || node.replication.log.restart(id, ReplOffset(0), None));
-            node.persistence.loading.end();
         };
         node.barrier.run(forget_position).await;
     }
@@ -243,7 +248,7 @@ impl Follower {
                 let (mut receiver, rest) =
                     RdbReceiver::new(self.node.clone(), socket, payload, received)?;
                 let outcome = start(Box::new(move || receiver.next_chunk()))?;
-                let Ok(rest) = with_keepalive(wire, rest).await? else {
+                let Ok(rest) = self.with_keepalive(wire, rest).await? else {
                     return Err(load_error(outcome).await);
                 };
                 wire.received = rest?;
@@ -252,7 +257,7 @@ impl Follower {
             // With TLS, only the worker can decrypt the stream.
             None => self.decrypt(wire, payload, start).await?,
         };
-        Ok(with_keepalive(wire, outcome).await?.map_err(|_| LoadError::ThreadExited)??)
+        Ok(self.with_keepalive(wire, outcome).await?.map_err(|_| LoadError::ThreadExited)??)
     }
 
     async fn decrypt<T>(
@@ -269,7 +274,7 @@ impl Follower {
             let received = std::mem::take(&mut wire.received);
             let progress = payload.feed(&received, &mut chunk);
             self.link().on_received(payload.received());
-            if !chunk.is_empty() && with_keepalive(wire, chunks.send(chunk)).await?.is_err() {
+            if !chunk.is_empty() && self.with_keepalive(wire, chunks.send(chunk)).await?.is_err() {
                 return Err(load_error(outcome).await);
             }
             if let PayloadProgress::Done { rest } = progress {
@@ -283,17 +288,33 @@ impl Follower {
             wire.read().await?;
         }
     }
-}
 
-/// Awaits a slow operation while sending keepalives to the master.
-async fn with_keepalive<T>(wire: &Wire, future: impl Future<Output = T>) -> Result<T, LinkError> {
-    let mut future = pin!(future);
-    let mut ticks = interval_at(Instant::now() + KEEPALIVE_INTERVAL, KEEPALIVE_INTERVAL);
-    loop {
-        tokio::select! {
-            biased;
-            result = &mut future => return Ok(result),
-            _ = ticks.tick() => wire.write(KEEPALIVE).await?,
+    /// Awaits a slow operation while sending keepalives to the master. They make it pace its writers,
+    /// so without progress, as on a hung disk, there are only enough to avoid its timeout.
+    async fn with_keepalive<T>(
+        &self,
+        wire: &Wire,
+        future: impl Future<Output = T>,
+    ) -> Result<T, LinkError> {
+        // Freeing the old data shows only in the memory use.
+        let progress = || {
+            (self.node.replication.work_steps.load(Ordering::Relaxed), memory::allocated() >> 20)
+        };
+        let mut future = pin!(future);
+        let mut reported = progress();
+        let mut reported_at = Instant::now();
+        loop {
+            tokio::select! {
+                biased;
+                result = &mut future => return Ok(result),
+                () = tokio::time::sleep(KEEPALIVE_INTERVAL) => {}
+            }
+            if std::mem::replace(&mut reported, progress()) != reported
+                || reported_at.elapsed() >= IDLE_KEEPALIVE_INTERVAL.min(wire.repl_timeout() / 3)
+            {
+                wire.write(KEEPALIVE).await?;
+                reported_at = Instant::now();
+            }
         }
     }
 }

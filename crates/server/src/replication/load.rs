@@ -22,6 +22,8 @@ use crate::services::regions::POSITIONS_AUX;
 
 /// Number of loader threads. Few, because the old data is still being served.
 const THREADS: usize = 2;
+/// Values up to this size are checked even on a node that is above its limit.
+const CHECKED_VALUE_BYTES_MIN: u64 = 16 << 20;
 const FILE_CHUNK_BYTES: usize = 256 << 10;
 
 /// A loaded data set.
@@ -49,7 +51,7 @@ pub(super) type Outcome<T> = oneshot::Receiver<Result<T, LoadError>>;
 /// Returns the RDB chunk by chunk, and `None` at the end.
 pub(super) type Chunks = Box<dyn FnMut() -> Option<Vec<u8>> + Send>;
 
-/// A whole RDB in a temporary file, whose values are known to decode.
+/// A whole RDB in a temporary file.
 pub(super) struct SpooledRdb {
     file: SpoolFile,
     /// Source code of the function libraries.
@@ -96,6 +98,7 @@ pub(super) fn start(
             if let Some(room_maker) = room_maker.take_if(|it| memory::allocated() > it.ceiling) {
                 room_maker.make_room(current.clone())?;
             }
+            node.replication.work_steps.fetch_add(1, Ordering::Relaxed);
             is_overflowing |= node.is_tier_overflowing();
             if is_overflowing || is_cancelled() { None } else { chunks() }
         };
@@ -105,7 +108,8 @@ pub(super) fn start(
 }
 
 /// Starts a thread that writes the RDB to a temporary file. It also decodes every value, so that a
-/// snapshot that this node must refuse does not cost it its data.
+/// snapshot that this node must refuse does not cost it its data. The check ends at a value that does
+/// not fit beside those data.
 pub(super) fn start_spooling(
     node: Arc<Node>,
     mut chunks: Chunks,
@@ -114,12 +118,24 @@ pub(super) fn start_spooling(
     spawn(move |_| {
         let file = spool_file(&live.settings.dir).map_err(LoadError::Spool)?;
         let mut write_error = None;
-        let next = || {
-            let chunk = chunks()?;
+        let mut spool_chunk = || {
+            let chunk = chunks().filter(|_| write_error.is_none())?;
             file.append(&chunk).map_err(|error| write_error = Some(error)).ok()?;
+            node.replication.work_steps.fetch_add(1, Ordering::Relaxed);
             Some(chunk)
         };
-        let checked = load::check(ChunkReader::new(next), node.keyspace, &live, THREADS);
+        let ceiling = load::swap_ceiling(&live).max(memory::allocated() + CHECKED_VALUE_BYTES_MIN);
+        let mut is_too_large = false;
+        let next = || {
+            is_too_large |= memory::allocated() > ceiling;
+            if is_too_large { None } else { spool_chunk() }
+        };
+        let mut checked = load::check(ChunkReader::new(next), node.keyspace, &live, THREADS);
+        if is_too_large {
+            memory::purge();
+            while spool_chunk().is_some() {}
+            checked = Ok(RdbMetadata::default());
+        }
         if let Some(error) = write_error {
             return Err(LoadError::Spool(error));
         }

@@ -111,8 +111,9 @@ pub(crate) struct Replication {
     /// The log offset of each slot's last change. Set once this node has been a managed master.
     slot_offsets: OnceLock<SlotOffsets>,
     event_sink: RwLock<Option<EventSink>>,
-    /// Counts the time slices of slow batches, whose progress the log does not show yet.
-    pub(crate) applied_slices: AtomicU64,
+    /// Counts a replica's progress that its log does not show yet: the time slices of slow batches,
+    /// and the chunks of a snapshot.
+    pub(crate) work_steps: AtomicU64,
     counters: SyncCounters,
     timestamps: LogTimestamps,
 }
@@ -174,7 +175,7 @@ impl Replication {
             shard_epoch: Mutex::new(None),
             slot_offsets: OnceLock::new(),
             event_sink: RwLock::default(),
-            applied_slices: AtomicU64::new(0),
+            work_steps: AtomicU64::new(0),
             counters: SyncCounters::default(),
             timestamps: LogTimestamps::default(),
         }
@@ -644,6 +645,12 @@ impl Replication {
         node.barrier
             .run(|| {
                 let was_following = self.following.swap(false, Ordering::AcqRel);
+                if node.persistence.loading.is_data_dropped() {
+                    tracing::warn!(
+                        "this node becomes a master without data: its full sync has failed"
+                    );
+                    node.persistence.loading.end();
+                }
                 if was_following {
                     self.log.promote(new_id);
                     // There is no better copy now.

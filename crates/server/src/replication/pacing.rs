@@ -63,10 +63,15 @@ fn publish(node: &Node, replica: &Replica, limit: ReplOffset) {
 /// Paces writers during a full sync whose snapshot was taken at `start`. Never returns.
 pub(super) async fn pace_full_sync<T>(node: &Node, replica: &Replica, start: ReplOffset) -> T {
     let started_at = clock::boot_now();
+    let mut base = start.0;
     loop {
-        let elapsed = clock::boot_now().since(started_at);
-        let allowed = node.live.load().pacer_limits().sync_allowance(elapsed);
-        publish(node, replica, ReplOffset(start.0.saturating_add(allowed)));
+        let now = clock::boot_now();
+        let allowed = node.live.load().pacer_limits().sync_allowance(now.since(started_at));
+        // What was written while the replica was ignored must not stop writers when it is back.
+        if replica.write_limit.silence(now) >= IGNORED_AFTER {
+            base = base.max(node.replication.offset().0.saturating_sub(allowed));
+        }
+        publish(node, replica, ReplOffset(base.saturating_add(allowed)));
         tokio::time::sleep(SYNC_UPDATE_INTERVAL).await;
     }
 }
@@ -102,7 +107,16 @@ impl StreamPacer {
     }
 
     pub(super) fn on_sent(&mut self, position: ReplOffset) {
-        self.pacer.on_sent(clock::boot_now(), position, self.node.replication.offset());
+        let end = self.node.replication.offset();
+        // This far behind, the socket is full, so the replica must have read from it. Redis may
+        // acknowledge nothing for seconds while it does.
+        if end.0.saturating_sub(position.0) > self.limits.window_bytes / 2 {
+            if !self.is_effective() {
+                self.pacer.resume(end);
+            }
+            self.replica.write_limit.record_progress();
+        }
+        self.pacer.on_sent(clock::boot_now(), position, end);
         publish(&self.node, &self.replica, self.pacer.limit(&self.limits));
     }
 

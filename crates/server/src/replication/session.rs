@@ -289,7 +289,7 @@ impl Session {
                 }
                 self.finish(rdb_sender).await?;
                 self.write_all(&mark).await?;
-                self.wait_for_ack().await?;
+                self.wait_for_ack(reader).await?;
             }
             RdbBody::Spooled(spooled) => {
                 let mut spooled = std::pin::pin!(spooled);
@@ -331,7 +331,7 @@ impl Session {
         if self.replica.peer.supports_eof {
             let mark = new_eof_mark();
             self.write_all(&[b"$EOF:", &mark[..], b"\r\n", &data[..], &mark[..]].concat()).await?;
-            self.wait_for_ack().await?;
+            self.wait_for_ack(&reader).await?;
         } else {
             self.write_all(&[format!("${}\r\n", data.len()).as_bytes(), &data].concat()).await?;
         }
@@ -454,7 +454,7 @@ impl Session {
 
     /// Waits for the first acknowledgement before streaming. A replica looks for the EOF marker at
     /// the end of its input, so further bytes would hide it.
-    async fn wait_for_ack(&mut self) -> Result<(), SessionError> {
+    async fn wait_for_ack(&mut self, reader: &LogReader) -> Result<(), SessionError> {
         if self.replica.peer.rdb_only {
             return Ok(());
         }
@@ -470,6 +470,9 @@ impl Session {
                 }
                 () = self.replica.notify.notified() => self.check_disconnect()?,
                 _ = self.ticks.tick() => {
+                    if reader.is_lost() {
+                        return Err(SessionError::TooFarBehind);
+                    }
                     if last_io.elapsed() > self.repl_timeout() {
                         return Err(SessionError::TimedOut);
                     }

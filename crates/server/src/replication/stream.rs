@@ -235,6 +235,7 @@ impl Streaming<'_> {
                 node.persistence.aof.durable_offset().filter(|durable| *durable < end).map(|_| end);
         }
         self.follower.node.wait_for_counter().await;
+        wait_for_disk(&self.follower.node).await;
         Ok(())
     }
 
@@ -243,8 +244,7 @@ impl Streaming<'_> {
     async fn apply_and_report(&mut self) -> Result<bool, LinkError> {
         let replication = &self.follower.node.replication;
         let acks = Acks { follower: self.follower, wire: &self.wire, last: &self.last_ack };
-        let progress =
-            || (replication.log.end(), replication.applied_slices.load(Ordering::Relaxed));
+        let progress = || (replication.log.end(), replication.work_steps.load(Ordering::Relaxed));
         let mut reported = progress();
         let mut applying = pin!(apply_units(self.follower, &mut self.parser, &mut self.batches));
         loop {
@@ -353,11 +353,33 @@ async fn apply_units(
             } else {
                 continue;
             }
+            wait_for_disk(node).await;
             if yielded_at.elapsed() >= TIME_SLICE {
                 tokio::task::yield_now().await;
                 yielded_at = Instant::now();
             }
         }
+    }
+}
+
+/// Lets snapshots and the AOF catch up, as a master's writers do. Their buffers would otherwise grow
+/// at the speed of the backlog that follows a full sync. A disk that hangs is not waited for.
+async fn wait_for_disk(node: &Node) {
+    const STEP: Duration = Duration::from_millis(1);
+    const STEPS_MAX: usize = 100;
+    const HUNG_AFTER: Duration = Duration::from_secs(1);
+    let pressure = &node.persistence.pressure;
+    let is_snapshot_behind = || pressure.is_over_limit() && pressure.idle_time() < HUNG_AFTER;
+    let is_aof_behind = || {
+        node.persistence.aof.lags_by(node.replication.offset(), pressure.limit_bytes())
+            && Duration::from_millis(node.persistence.disk.aof.blocked_for().0) < HUNG_AFTER
+    };
+    for _ in 0..STEPS_MAX {
+        if !is_snapshot_behind() && !is_aof_behind() {
+            return;
+        }
+        node.replication.wake();
+        tokio::time::sleep(STEP).await;
     }
 }
 

@@ -6,17 +6,21 @@ use std::time::Duration;
 
 use crate::platform::clock;
 
-/// Above this, writers are delayed so that snapshots can catch up.
-const BYTES_MAX: u64 = 64 << 20;
+/// Writers are delayed above this fraction of `maxmemory`, within these bounds.
+const LIMIT_DIVISOR: u64 = 16;
+const LIMIT_BYTES_MIN: u64 = 8 << 20;
+const LIMIT_BYTES_MAX: u64 = 64 << 20;
 /// Maximum delay per batch: a hung disk must not stall all clients.
 const WAIT_MAX: Duration = Duration::from_millis(100);
 const WAIT_STEP: Duration = Duration::from_millis(1);
 
 /// Bytes that writers have encoded for running snapshots, ahead of the keyspace scan, and that are
 /// not yet consumed.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Pressure {
     bytes: AtomicU64,
+    /// Above this, writers are delayed so that snapshots can catch up.
+    limit_bytes: AtomicU64,
     /// Number of writers that wait for a snapshot to encode a large value.
     waiters: AtomicU64,
     /// Number of large values that snapshots have yet to encode.
@@ -43,7 +47,33 @@ impl Drop for PendingEntry {
     }
 }
 
+impl Default for Pressure {
+    fn default() -> Pressure {
+        Pressure {
+            bytes: AtomicU64::new(0),
+            limit_bytes: AtomicU64::new(LIMIT_BYTES_MAX),
+            waiters: AtomicU64::new(0),
+            large_entries: AtomicU64::new(0),
+            progress_at: AtomicU64::new(0),
+        }
+    }
+}
+
 impl Pressure {
+    /// Keeps the backlog within the memory that a small node has to spare.
+    pub(crate) fn set_maxmemory(&self, maxmemory: u64) {
+        let limit_bytes = match maxmemory {
+            0 => LIMIT_BYTES_MAX,
+            _ => (maxmemory / LIMIT_DIVISOR).clamp(LIMIT_BYTES_MIN, LIMIT_BYTES_MAX),
+        };
+        self.limit_bytes.store(limit_bytes, Ordering::Relaxed);
+    }
+
+    #[inline]
+    pub(crate) fn limit_bytes(&self) -> u64 {
+        self.limit_bytes.load(Ordering::Relaxed)
+    }
+
     pub(crate) fn add_large_entry(self: &Arc<Self>) -> PendingEntry {
         self.large_entries.fetch_add(1, Ordering::Relaxed);
         PendingEntry(self.clone())
@@ -69,7 +99,7 @@ impl Pressure {
 
     /// Whether writers are delayed by snapshots, or soon will be.
     pub(crate) fn is_urgent(&self) -> bool {
-        self.bytes() > BYTES_MAX / 2 || self.waiters.load(Ordering::Relaxed) > 0
+        self.bytes() > self.limit_bytes() / 2 || self.waiters.load(Ordering::Relaxed) > 0
     }
 
     pub(crate) fn add_waiter(&self) -> Waiter<'_> {
@@ -95,7 +125,7 @@ impl Pressure {
     /// Whether the backlog exceeds the limit.
     #[inline]
     pub(crate) fn is_over_limit(&self) -> bool {
-        self.bytes.load(Ordering::Relaxed) > BYTES_MAX
+        self.bytes.load(Ordering::Relaxed) > self.limit_bytes()
     }
 
     /// Waits up to [`WAIT_MAX`] for the backlog to fall to the limit. Returns the time waited.

@@ -28,6 +28,7 @@ use crate::{commands::settings, execution::script};
 const PAUSE_MAX: Millis = Millis(1000);
 /// The time that a node keeps redirecting clients after a handover.
 const LINGER: Duration = Duration::from_millis(50);
+const SCRIPT_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A potentially slow data plane operation.
 #[derive(Debug)]
@@ -195,7 +196,10 @@ impl DataPlaneControl {
                 drop(to.send(reply));
             }
             Order::Halt(id) => {
-                self.drain_and_release_lease().await;
+                tokio::select! {
+                    () = self.drain_and_release_lease() => {}
+                    () = interrupt_scripts(node) => {}
+                }
                 replication.halt(node).await;
                 return Some(NodeEvent::Halted(id));
             }
@@ -296,6 +300,14 @@ impl DataPlaneControl {
             }
         }
         node.role.set_draining(false);
+    }
+}
+
+/// Ends the slow scripts that a handover would wait for. Never returns.
+async fn interrupt_scripts(node: &Node) {
+    loop {
+        tokio::time::sleep(SCRIPT_POLL_INTERVAL).await;
+        node.scripts.ask_to_stop();
     }
 }
 

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 
 use slotward_commands::{Access, CmdError, CommandId, CommandLookup, Flags, KeyShape};
 use slotward_keyspace::{Db, ExpiryPolicy, Key, Locked};
-use slotward_resp::{Args, ErrorCode, Reply};
+use slotward_resp::{Args, Reply};
 use slotward_script::{CallOutcome, Host, PropagationTargets, ScriptFlags, Tick};
 use slotward_types::Slot;
 
@@ -21,7 +21,7 @@ use crate::execution::data_command::DataCall;
 use crate::execution::execute::ExecutionContext;
 use crate::execution::locking::ExclusiveGuard;
 use crate::execution::pending_effects::PendingEffects;
-use crate::execution::undo::out_of_memory_error;
+use crate::execution::undo::{is_limit_error, limit_error};
 use crate::node::Node;
 use crate::platform::barrier::LongBarrierGuard;
 use crate::platform::clock::{self, Ticks};
@@ -90,8 +90,8 @@ pub(super) struct Session {
     pub(super) in_transaction: bool,
     /// The node has ended the script: see [`Session::must_abort`].
     pub(super) is_interrupted: bool,
-    /// A command has failed because of a limit of the node, which the script could not foresee.
-    pub(super) has_hit_limit: bool,
+    /// The last error from a limit of the node, which the script could not foresee.
+    pub(super) limit_error: Option<String>,
     /// With a tier: whether a write has run, or an enclosing transaction may have run one.
     /// `has_written` is set before the first write waits for its values.
     pub(super) has_run_write: bool,
@@ -131,7 +131,7 @@ impl Session {
             has_written: false,
             in_transaction: false,
             is_interrupted: false,
-            has_hit_limit: false,
+            limit_error: None,
             has_run_write: false,
             skips_propagation: false,
             slice_start: now,
@@ -256,7 +256,9 @@ impl Host for ScriptHost<'_, '_> {
         let (id, text) = match node.commands.find(argv) {
             CommandLookup::Command(id) => match self.run(id, argv, reply) {
                 Ok(()) => {
-                    self.session.has_hit_limit |= out_of_memory_error(reply.as_bytes()).is_some();
+                    if let Some(text) = limit_error(reply.as_bytes()) {
+                        self.session.limit_error = Some(text.to_owned());
+                    }
                     return CallOutcome::Replied;
                 }
                 Err(CallError::WouldBlock) => return CallOutcome::WouldBlock,
@@ -268,8 +270,9 @@ impl Host for ScriptHost<'_, '_> {
             },
             _ => (None, "ERR Unknown Redis command called from script".into()),
         };
-        self.session.has_hit_limit |=
-            ErrorCode::of(&text) == ErrorCode::Oom || self.session.multi_slot_timed_out;
+        if is_limit_error(&text) || (self.session.multi_slot_timed_out && text == CROSS_SLOT) {
+            self.session.limit_error = Some(text.to_string());
+        }
         let stats = &self.context.worker.stats;
         if let Some(id) = id {
             stats.command(id.index()).rejected.add(1);

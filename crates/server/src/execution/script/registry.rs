@@ -227,11 +227,13 @@ impl Scripts {
         Ok(())
     }
 
-    /// Asks the scripts that have run for `run_time_min` to stop, if they can do so without leaving a
-    /// write. Returns the longest time for which one has gone on regardless.
-    pub(crate) fn ask_to_stop(&self, run_time_min: Duration) -> Duration {
+    /// Asks slow scripts to stop, if they can do so without leaving a write. Returns the longest time
+    /// for which one has gone on regardless.
+    pub(crate) fn ask_to_stop(&self) -> Duration {
+        /// Shorter scripts are left alone, because clients go on calling them during a handover.
+        const RUN_TIME_MIN: Duration = Duration::from_secs(1);
         let running = self.running.lock();
-        let slow = running.iter().filter(|handle| handle.running_for() >= run_time_min);
+        let slow = running.iter().filter(|handle| handle.running_for() >= RUN_TIME_MIN);
         let waits = slow.map(|handle| handle.asked_to_stop_at.get_or_init(Instant::now).elapsed());
         waits.max().unwrap_or_default()
     }
@@ -256,7 +258,7 @@ pub(crate) struct ScriptHandle {
     /// 0, `WRITTEN` or `KILLED`. The first transition wins.
     kill_state: AtomicU8,
     kill_notify: Notify,
-    /// When a shutdown has asked the script to stop.
+    /// When a shutdown or a handover has asked the script to stop.
     asked_to_stop_at: OnceLock<Instant>,
 }
 

@@ -112,8 +112,12 @@ impl ExecutionContext<'_> {
         let RunningScript {
             mut interpreter, mut session, id, saved, started_at, reply_start, ..
         } = running;
-        session.has_hit_limit |= interpreter.machine.take_out_of_memory();
         let outcome = interpreter.machine.take_outcome();
+        if interpreter.machine.take_out_of_memory()
+            && let ScriptOutcome::Failed { text, .. } = &outcome
+        {
+            session.limit_error = Some(text.clone());
+        }
         self.conn.db = saved.db;
         self.effects.set_scripted(false);
         self.conn.script_micros = None;
@@ -197,8 +201,9 @@ impl ExecutionContext<'_> {
             self.note_interruption(INTERRUPTED);
             return ScriptOutcome::Failed { text: INTERRUPTED.to_owned(), is_counted: false };
         }
+        // An error that the script has not caught is followed by its location.
         if let ScriptOutcome::Failed { text, .. } = &outcome
-            && session.has_hit_limit
+            && session.limit_error.as_ref().is_some_and(|error| text.starts_with(error))
         {
             self.note_failure(text);
         }

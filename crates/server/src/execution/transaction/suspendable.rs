@@ -145,7 +145,7 @@ async fn run<'w>(
             drop(locks);
             return false;
         }
-        if abort_after_failure(batch, start, &mut locks.locked) {
+        if abort_after_failure(batch, (&info, start), &mut locks.locked) {
             drop(locks);
             return true;
         }

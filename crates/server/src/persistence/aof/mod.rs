@@ -208,6 +208,15 @@ impl Aof {
         }
     }
 
+    /// Whether the log retains more than this for a writer that is at work.
+    #[inline]
+    pub(crate) fn lags_by(&self, log_end: ReplOffset, bytes: u64) -> bool {
+        self.phase() != Phase::Off
+            && log_end.0.saturating_sub(self.written_offset.load(Ordering::Relaxed)) > bytes
+            && self.write_error().is_none()
+            && self.reader.lock().as_ref().is_some_and(|(handle, _)| !handle.is_lost())
+    }
+
     /// Bounds the log that is retained for a writer that cannot keep up, where holding replies does
     /// not: on a replica, and until the first base is complete. The AOF is rewritten later.
     fn limit_lag(&self, node: &Node) {

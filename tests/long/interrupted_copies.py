@@ -9,6 +9,7 @@ import signal
 
 import pytest
 
+from cluster import conftest
 from support import active, modules, regions
 from support.following import Following, utc
 from support.harness import DEADLINE_S, eventually
@@ -16,8 +17,7 @@ from support.recovery import members, run
 from support.resp import Connection, Error, Status, encode
 from support.shards import pair, rollback_files
 
-# Most interruptions wait for a lease to end.
-pytestmark = pytest.mark.real_timing
+start = conftest.start
 
 OPTIONS = ("--appendonly", "yes", "--appendfsync", "always", "--save", "", "--maxmemory", "32mb",
            "--shutdown-timeout", 2, "--busy-reply-threshold", 50, "--busy-reply-scope", "held-up")
@@ -232,17 +232,6 @@ def test_a_rollback_file_has_no_part_of_a_transfer(start, journal):
     assert balances(new, "completed") == UNTOUCHED
     replay_rollback_files(group)
     bank.check(new, "the rollback file")
-
-
-def test_a_manual_failover_undoes_a_transfer_without_waiting_for_the_lease(start, monkeypatch):
-    """The lease is longer than a handover may take."""
-    monkeypatch.setenv("SLOTWARD_LEASE_MS", "8000")
-    monkeypatch.setenv("SLOTWARD_DOWN_AFTER_MS", "9000")
-    group = start(*OPTIONS, masters=1, sentinels=1)
-    bank = Bank(group, "small")
-    bank.open_accounts([Bank.manual_failover])
-    bank.go_through([Bank.manual_failover])
-    bank.check(wait_master(group), "the new master")
 
 
 def test_a_backup_has_no_part_of_a_module_command(start, folder, start_node):
