@@ -1,6 +1,7 @@
 //! Executes a plan. Steps are idempotent: each first checks whether it is done and repeats its
 //! request until it is, so failovers and reruns after an interruption are safe.
 
+use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::io;
 use std::process::{self, Stdio};
@@ -15,9 +16,11 @@ use slotward_topology::to_ranges;
 use super::super::form::{NodeAddress, serves};
 use super::super::process::wait_until;
 use super::super::progress::Progress;
+use super::Plan;
 use super::plan::{Step, masters};
 use super::stall::{StallDetector, running_moves};
 use crate::access::Access;
+use crate::cluster::capacity::DoesNotFit;
 use crate::{on_disk, stop};
 
 /// Slots per move: enough for throughput, few enough to show progress.
@@ -326,6 +329,31 @@ impl Executor<'_> {
         )?;
         reset(&self.access, node);
         Ok(())
+    }
+
+    /// Checks that the plan's moves fit. Their nodes may take a while to answer, as in any step.
+    pub(super) fn check_memory(&self, plan: &Plan) -> anyhow::Result<()> {
+        let refusal = Cell::new(None);
+        let is_done = |_: &[NodeLine]| match plan.check_memory(&self.access) {
+            Err(error) if error.is::<DoesNotFit>() => {
+                refusal.set(Some(error));
+                Ok(true)
+            }
+            outcome => outcome.map(|()| true),
+        };
+        let target = |step: &Step| match step {
+            Step::Move { to, .. } => Some(to.clone()),
+            _ => None,
+        };
+        let wait = Wait {
+            what: "the memory use of the masters".to_owned(),
+            nodes: &|_| {
+                BTreeSet::from_iter(plan.steps.iter().filter_map(target)).into_iter().collect()
+            },
+            stall_timeout: self.stall_timeout,
+        };
+        self.retry_until(&wait, is_done, |_| Ok(()))?;
+        refusal.take().map_or(Ok(()), Err)
     }
 
     fn restart(&self, node: &str, command: &str) -> anyhow::Result<()> {

@@ -318,7 +318,7 @@ impl ChangeOptions {
             Executor { access: access.clone(), deadline, stall_timeout, progress: &progress };
         for step in &plan.steps {
             if matches!(step, Step::Move { .. }) && !std::mem::replace(&mut is_checked, true) {
-                plan.check_memory(access).context("cannot move the slots")?;
+                executor.check_memory(plan)?;
             }
             executor.execute_step(step)?;
         }
