@@ -97,15 +97,15 @@ def test_the_buffered_effects_of_a_script_are_limited(start_node, command):
     assert peak_bytes(node) < peak + 300 * MIB
     count = client.call("GET", "n")
     node.stop()
-    assert Connection(node.start().port).call("GET", "n") == count == b"64"
+    assert Connection(node.start().port).call("GET", "n") is count is None
 
 
 def test_a_transaction_is_limited(start_node):
     client = Connection(start_node("--maxmemory", "12mb").port)
     for command in [("MULTI",), *(("SETRANGE", n, 8_000_000, "x") for n in range(100)), ("DEL", 0)]:
         client.call(*command)
-    first, *_, refused, deleted = client.call("EXEC")
-    assert first == 8_000_001 and b"'maxmemory'" in refused and deleted == 1
+    refused = client.call("EXEC")
+    assert refused.startswith(b"EXECABORT") and b"'maxmemory'" in refused and client.call("DBSIZE") == 0
 
 
 def test_a_request_that_cannot_fit_evicts_nothing(start_node):

@@ -65,9 +65,9 @@ def test_a_region_is_relayed_lost_removed_and_joins_again(folder):
 
 def test_an_unfinished_join_neither_removes_its_source_nor_enters_another_group(folder):
     with active_regions(folder, (1, 1, 1), join=False) as (east, west, north):
-        # Only the connection for the checks gets through.
+        # Only the two connections for the checks get through.
         ports = east.gateway.ports
-        east.gateway.ports = ports + [free_port()] * 10_000
+        east.gateway.ports = ports * 2 + [free_port()] * 10_000
         west.run("join", "--peer", east.source, "--no-wait")
         assert "not been copied" in west.refusal("leave", "--region", "east", "--force")
 
