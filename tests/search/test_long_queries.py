@@ -21,7 +21,7 @@ WHOLE = [1, ["count", str(DOCUMENTS), "sum", str(sum(range(DOCUMENTS)))]]
 def filled(node: Process) -> Process:
     node.call("FT.CREATE", "all", "SCHEMA", "n", "NUMERIC", "t", "TEXT")
     fill = "for n = 0, ARGV[1] - 1 do redis.call('HSET', 'doc:' .. n, 'n', n, 't', 'red sea', 'outside', n + 1) end"
-    # Indexing has a low priority, so it is slow on a busy machine.
+    # Indexing is slow on a busy machine.
     node.call("EVAL", fill, "0", str(DOCUMENTS), socket_timeout=200)
     # In a transaction, so that it starts no query thread, which would stay for a minute.
     transaction, query = node.client(socket_timeout=200).pipeline(), ("FT.SEARCH", "all", "@n:[0 0]", "NOCONTENT")
