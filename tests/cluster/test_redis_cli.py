@@ -64,6 +64,7 @@ def slots_of(node):
 
 @pytest.mark.parametrize("binary", BINARIES)
 @pytest.mark.timeout(600)
+@pytest.mark.real_timing  # Its many servers starve beside other tests.
 def test_the_whole_way_of_a_cluster(bare, folder, binary, start_node):
     cli, nodes = Cli(binary), [bare() for _ in range(6)]
     first = nodes[0]

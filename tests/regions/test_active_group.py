@@ -3,6 +3,8 @@
 import concurrent.futures
 import json
 
+import pytest
+
 from support import shards
 from support.active import Load, active_regions, drive, problems, settle
 from support.command_table import Client
@@ -15,6 +17,8 @@ def check_crosses(name, source, target):
     eventually(lambda: target.call("GET", name) == b"1", f"{name} in {target.name}", 60)
 
 
+# Its many servers starve beside other tests.
+@pytest.mark.real_timing
 def test_a_region_is_relayed_lost_removed_and_joins_again(folder):
     with active_regions(folder, (1, 1, 1), join=False, replicas=1, options=shards.DURABLE) as regions:
         east, west, north = regions
