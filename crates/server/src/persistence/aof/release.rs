@@ -13,7 +13,7 @@ use crate::execution::worker::Worker;
 use crate::node::Node;
 
 impl Aof {
-    /// Whether the log retains so much for the AOF that whoever adds to it must wait.
+    /// Whether the AOF lags so far behind the log that publishers need backpressure too.
     pub(crate) fn is_far_behind(&self, log_end: ReplOffset) -> bool {
         self.holds_replies(log_end)
             && log_end.0.saturating_sub(self.written_offset.load(Ordering::Relaxed)) > LAG_BYTES_MAX
