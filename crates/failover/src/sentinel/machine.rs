@@ -237,6 +237,11 @@ impl SentinelMachine {
         self.leader
     }
 
+    /// Whether the voters are known, and this sentinel is not among them.
+    fn is_learner(&self) -> bool {
+        !self.voters.is_empty() && !self.voters.contains(&self.id)
+    }
+
     /// Detects a stall of this sentinel, so that the heartbeats it missed do not count against the
     /// nodes.
     fn detect_stall(&mut self, now: Millis) {
@@ -540,6 +545,10 @@ impl SentinelMachine {
         if !self.voters.is_empty() && self.voters != voters {
             self.voters_changed_at = now;
         }
+        // Nodes may only now start to send heartbeats here.
+        if self.is_learner() && voters.contains(&self.id) {
+            self.listening_since = now;
+        }
         self.voters = voters;
         self.leader = leader;
         if leader != Some(self.id) {
@@ -628,14 +637,18 @@ impl SentinelMachine {
     /// Marks nodes subjectively down, and revokes the epochs of down masters.
     fn detect_failures(&mut self, now: Millis, effects: &mut Vec<SentinelEffect>) {
         let topology = Arc::clone(&self.topology);
+        let is_learner = self.is_learner();
         for node in topology.nodes.values() {
             let listening_since = self.listening_since;
             let watched = self
                 .nodes
                 .entry(node.id)
                 .or_insert_with(|| WatchedNode::new(now, node.incarnation));
-            let down = watched.is_timed_out(now, listening_since, &topology.timing)
-                || watched.has_exited(now);
+            // Nodes do not connect to an embedded sentinel that has no vote.
+            let expects_heartbeats = !is_learner || watched.stream.is_some();
+            let is_silent =
+                expects_heartbeats && watched.is_timed_out(now, listening_since, &topology.timing);
+            let down = is_silent || watched.has_exited(now);
             if down != watched.sdown {
                 watched.sdown = down;
                 self.next_health_at = now;
@@ -649,6 +662,11 @@ impl SentinelMachine {
                     publish(effects, channel, instance(&topology, shard, node));
                 }
             }
+        }
+        // A learner grants no lease, so it has none to stop. A revocation would outlast the
+        // failure, and depose a healthy master once this sentinel becomes a voter.
+        if is_learner {
+            return;
         }
         for shard in topology.shards.values() {
             if self.master_down(shard) {

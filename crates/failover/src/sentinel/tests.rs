@@ -1,5 +1,7 @@
 //! Tests of a single sentinel. The simulator (`crates/sim`) covers groups.
 
+use std::ops::Range;
+
 use slotward_topology::{ClientEndpoints, Member, NodeKind, SlotRanges, Topology};
 use slotward_types::{Incarnation, Millis, NodeId};
 
@@ -32,8 +34,7 @@ fn topology() -> Topology {
     topology
 }
 
-/// Counts the votes that this sentinel sends to voters 1, 2 and 3 in ten seconds.
-fn votes(id: u64) -> usize {
+fn sentinel(id: u64) -> SentinelMachine {
     let config = SentinelConfig {
         id: SentinelId(id),
         topology: Arc::new(topology()),
@@ -41,11 +42,15 @@ fn votes(id: u64) -> usize {
         master_offsets: MasterOffsets::new(),
         log_end: 0,
     };
-    let mut machine = SentinelMachine::new(Millis(1), config);
-    let voters = [1, 2, 3].map(SentinelId).into();
+    SentinelMachine::new(Millis(1), config)
+}
+
+/// Counts the votes that the sentinel sends during `period`, in a group of these voters.
+fn votes(machine: &mut SentinelMachine, voters: [u64; 3], period: Range<u64>) -> usize {
+    let voters = voters.map(SentinelId).into();
     let mut events = vec![SentinelEvent::Leader { leader: Some(SentinelId(1)), voters }];
     let mut count = 0;
-    for now in (1..10_000).step_by(25) {
+    for now in period.step_by(25) {
         events.push(SentinelEvent::Tick);
         while let Some(event) = events.pop() {
             let mut effects = Vec::new();
@@ -64,6 +69,15 @@ fn votes(id: u64) -> usize {
 
 #[test]
 fn non_voter_sends_no_votes() {
-    assert!(votes(2) > 100, "twice a heartbeat or so");
-    assert_eq!(votes(9), 0);
+    assert!(votes(&mut sentinel(2), [1, 2, 3], 1..10_000) > 100, "twice a heartbeat or so");
+    assert_eq!(votes(&mut sentinel(9), [1, 2, 3], 1..10_000), 0);
+}
+
+#[test]
+fn new_voter_gives_a_master_time_to_connect() {
+    let mut machine = sentinel(9);
+    let timeout = 10_000 + machine.topology().timing.down_after.0;
+    votes(&mut machine, [1, 2, 3], 1..10_000);
+    assert_eq!(votes(&mut machine, [1, 2, 9], 10_000..timeout), 0);
+    assert!(votes(&mut machine, [1, 2, 9], timeout..timeout + 100) > 0);
 }
