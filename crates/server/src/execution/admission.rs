@@ -226,6 +226,11 @@ impl Admission {
         self.is_stale = false;
     }
 
+    /// Whether a snapshot or an AOF is being loaded.
+    pub(crate) fn is_loading(&self) -> bool {
+        self.is_loading
+    }
+
     /// Whether the data are stale and must not be served.
     pub(crate) fn is_stale(&self) -> bool {
         self.is_stale

@@ -165,8 +165,13 @@ async fn exec_queued(
             batch.conn.client.set_flag(mark::BLOCKED, true);
             node.pause.wait(writes).await;
             batch.conn.client.set_flag(mark::BLOCKED, false);
+            batch.refresh_admission()?;
         }
-        if batch.admission.limits_memory && needs.flags.contains(Flags::WRITE) {
+        // Any refusal that is not about memory is left to `begin`, which can redirect instead.
+        if batch.admission.limits_memory
+            && needs.flags.contains(Flags::WRITE)
+            && batch.admission.refusal(needs.flags).is_none()
+        {
             let worker = batch.worker;
             let _barrier_guard = worker.participant.enter();
             if let Some(text) = batch.context().admission(needs.flags) {
@@ -453,10 +458,13 @@ fn begin(
     };
     let queue = transaction.commands();
     let flags = if is_write { Flags::WRITE } else { Flags::READ };
-    let error_text = refusal.map(execabort_error).or_else(|| {
-        let routed = context.route_transaction(queue, &needs.key_slots, flags, locked);
-        routed.err().map(|error| error.to_string())
-    });
+    // On a node that has become a replica since the commands were queued, a redirect comes first.
+    let is_routed = refusal.is_none() || !context.admission.role.is_master();
+    let routed =
+        is_routed.then(|| context.route_transaction(queue, &needs.key_slots, flags, locked));
+    let redirect = routed.and_then(Result::err).map(|error| error.to_string());
+    let refusal = refusal.filter(|_| redirect.is_none());
+    let error_text = redirect.or_else(|| refusal.map(execabort_error));
     if refusal == Some(READ_ONLY) && context.redirect_writer() {
         return false;
     }

@@ -16,7 +16,7 @@ use super::machines::Interpreter;
 use super::registry::key_positions;
 use super::running::{RunningScript, SavedConnState, run_to_completion};
 use super::{ScriptInvocation, ScriptSource};
-use crate::execution::admission::OUT_OF_MEMORY;
+use crate::execution::admission::{LOADING, OUT_OF_MEMORY};
 use crate::execution::batch::Batch;
 use crate::execution::call::CommandInfo;
 use crate::execution::conn::CloseReason;
@@ -83,6 +83,10 @@ impl ExecutionContext<'_> {
             Ok(found) => found,
             Err(text) => {
                 worker.interpreters.release(self.node, interpreter);
+                // The function may be in the part of the file that is not loaded yet.
+                if self.admission.is_loading() && !in_transaction {
+                    return self.reject(id, LOADING);
+                }
                 self.feed_script_to_monitors(id, argv);
                 self.finish_command(id, start, Err(CmdError::Other(text.into())), argv);
                 return Flow::Next;
