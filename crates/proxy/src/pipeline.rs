@@ -188,6 +188,11 @@ impl Pipeline {
         self.requests.len() - self.done_count
     }
 
+    /// Whether any request may change data.
+    pub fn may_write(&self) -> bool {
+        self.requests.iter().any(|request| request.may_write)
+    }
+
     /// The number of writes that owners have answered.
     pub fn write_count(&self) -> usize {
         self.write_count

@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::connect::LinkOptions;
 use super::header::{Header, flag};
-use super::pool::LinkLease;
+use super::pool::{LinkLease, Sharing};
 use super::session::{RemoteWatch, Session, WindowKind};
 use super::{RETRY_DELAY_MAX, RETRY_TIMEOUT, peers};
 use crate::execution::blocking::{self, UnblockReply};
@@ -259,11 +259,15 @@ impl<'w> Forwarder<'w> {
         let segments = session.window.pipeline.plan(self.locator(&map));
         let header_bytes = self.header_bytes(session);
         let is_large = |segment: &Segment| header_bytes + segment.bytes > SHARED_SEGMENT_BYTES_MAX;
+        // The previous round has been answered, so a change of link reorders nothing.
+        let shared =
+            if session.window.pipeline.may_write() { Sharing::Writers } else { Sharing::Readers };
         let sent: SmallVec<[_; 4]> = segments
             .iter()
             .map(|segment| {
                 let is_shared = !session.window.needs_own_link && !is_large(segment);
-                let link = LinkLease::acquire(self.worker, segment.node, &self.options, is_shared);
+                let sharing = if is_shared { shared } else { Sharing::Exclusive };
+                let link = LinkLease::acquire(self.worker, segment.node, &self.options, sharing);
                 let flags = if segment.is_asking { flag::ASKING } else { 0 };
                 (self.send(session, segment, &link, flags), link)
             })

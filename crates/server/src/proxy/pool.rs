@@ -11,8 +11,19 @@ use super::connect::LinkOptions;
 use super::link::Link;
 use crate::execution::worker::Worker;
 
-/// The owner, the options, and whether clients share the link.
-type Key = (NodeId, Rc<LinkOptions>, bool);
+/// Who uses a link.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Sharing {
+    /// One client at a time.
+    Exclusive,
+    /// All clients whose windows only read. A write may wait for a disk or a replica, and so would
+    /// every read behind it.
+    Readers,
+    /// All other clients.
+    Writers,
+}
+
+type Key = (NodeId, Rc<LinkOptions>, Sharing);
 
 /// The shared links, and the exclusive links that are not in use.
 #[derive(Default)]
@@ -44,9 +55,10 @@ impl LinkLease {
         worker: &Rc<Worker>,
         owner: NodeId,
         options: &Rc<LinkOptions>,
-        is_shared: bool,
+        sharing: Sharing,
     ) -> LinkLease {
-        let key = || (owner, options.clone(), is_shared);
+        let is_shared = sharing != Sharing::Exclusive;
+        let key = || (owner, options.clone(), sharing);
         let mut pool = worker.proxy_links.0.borrow_mut();
         let links = pool.entry(key()).or_default();
         let link = links.pop().unwrap_or_else(|| {
@@ -81,7 +93,7 @@ impl Drop for LinkLease {
         let (link, Some(worker)) = (&self.link, &self.worker) else { return };
         link.is_leased.set(false);
         if link.is_open() && link.is_idle() {
-            let key = (link.owner, link.options.clone(), false);
+            let key = (link.owner, link.options.clone(), Sharing::Exclusive);
             worker.proxy_links.0.borrow_mut().entry(key).or_default().push(link.clone());
         } else {
             link.half_close();
