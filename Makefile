@@ -13,7 +13,7 @@ endif
 
 .PHONY: help up down status failover check test test-all test-rest tests-only coverage fix fmt docs tidy clean build test-tools bench bench-guards \
 	growth ship package test-rules monitoring test-packages test-upgrade test-clients test-modules test-tier test-s3 conformance torture \
-	fuzz asan asan-build soak drill drill-history far test-regions test-compose test-kubernetes test-image
+	fuzz asan asan-build soak scenarios drill drill-history far test-regions test-compose test-kubernetes test-image
 
 help:
 	@echo "make up          build, then start a cluster of 6 data nodes and 3 sentinels"
@@ -32,7 +32,7 @@ help:
 	@echo "make package     .deb, .rpm and archive, in target/package"
 	@echo "make bench       CPU time per command; bench-NAME runs others (bench/README.md)"
 	@echo
-	@echo "Long suites (tests/README.md): torture conformance soak fuzz asan drill far"
+	@echo "Long suites (tests/README.md): scenarios torture conformance soak fuzz asan drill far"
 	@echo "  drill-history monitoring test-upgrade test-clients test-s3 test-packages"
 	@echo "  test-modules test-tier test-regions test-compose test-kubernetes test-image"
 
@@ -112,6 +112,9 @@ bench-%: build test-tools
 growth: bench-growth
 
 # Long suites
+
+scenarios: build test-tools
+	$(PYTHON) -m scenarios --seed $(or $(SEED),1) $(ARGS)
 
 conformance: build test-tools
 	$(PYTHON) -m conformance.runner --seed $(or $(SEED),1) $(ARGS)

@@ -26,6 +26,7 @@ jobs:
           - far
           - fuzz
           - monitoring
+          - scenarios
           - soak
           - test-clients
           - test-modules

@@ -128,6 +128,8 @@ def test_clients_hear_that_data_are_loaded(start):
         with pytest.raises(redis.exceptions.BusyLoadingError):
             client.get("key:1")
         with pytest.raises(redis.exceptions.BusyLoadingError):
+            client.fcall("not_loaded_yet", 0)
+        with pytest.raises(redis.exceptions.BusyLoadingError):
             client.execute_command("SLOTWARD", "ATTEND", "0" * 32, "mymaster", "", second.address)
         return client.info("persistence")
 

@@ -12,7 +12,7 @@ from support import harness
 from support.command_table import DEBUG
 from support.harness import HOST, eventually
 from support.proxy import fails, primary, reader, running
-from support.resp import Connection
+from support.resp import Connection, Status
 from support.shards import SLOT, hand_over, open_slot, replica_of
 
 
@@ -220,3 +220,16 @@ def test_a_removed_entry_closes_its_clients(folder):
         assert client.call("BLPOP", "b", 0.2) is None
         assert harness.run_binary("cluster", "remove", entry.address, "--cluster", master.address)[0] == 0
         assert client.file.read() == b""
+
+
+@pytest.mark.parametrize("maxmemory", [0, "1gb"])
+def test_a_transaction_that_was_queued_before_a_handover_is_redirected(cluster, maxmemory):
+    old, new = cluster.owner, replica_of(cluster, cluster.owner)
+    old.call("CONFIG", "SET", "maxmemory", maxmemory)
+    direct, proxied = Connection(old.port), primary(old)
+    for client in (direct, proxied):
+        assert client.call("MULTI") and client.call("INCR", "b") == Status(b"QUEUED")
+    hand_over(cluster, new)
+    assert fails(direct.call("EXEC"), f"MOVED {SLOT} {new.address}")
+    assert proxied.call("EXEC") == [1]
+    old.call("CONFIG", "SET", "maxmemory", 0)

@@ -1,13 +1,16 @@
 """Forwarding between two nodes whose settings differ from the defaults, or from each other."""
 
+import contextlib
 import time
 
 import pytest
 
 from support import harness
 from support.command_table import Client
+from support.disks import Disk
 from support.harness import eventually, free_port
 from support.proxy import address, fails, primary
+from support.tier import has_reply
 
 
 @pytest.fixture
@@ -26,6 +29,26 @@ def connect(start_node):
 def test_a_transaction_with_renamed_commands(connect):
     client, _ = connect("--rename-command", "MULTI", "BEGIN", "--rename-command", "EXEC", "COMMIT")
     assert client.pipeline([["BEGIN"], ["INCR", "a"], ["COMMIT"]])[-1] == [1]
+
+
+def test_a_write_that_waits_for_the_disk_delays_no_other_clients_read(start_node, folder):
+    port, options = free_port(), ("--cluster-enabled", "yes", "--io-threads", 1)
+    entry = start_node(*options, "--proxy-port", port)
+    entry.proxy_port = port
+    owner = harness.node(folder, *options, "--appendonly", "yes", "--disk-timeout-ms", 600_000)
+    disk = Disk(owner)
+    with contextlib.ExitStack() as stack:
+        stack.callback(owner.kill)
+        harness.join([entry, owner.start()])
+        writer, reader = primary(entry), primary(entry)
+        writer.check("SET", "a", "old")
+        disk.slow_down(600_000)
+
+        def is_held():
+            writer.send_all([["INCR", "{a}visits"]])
+            return not has_reply(writer, 1) or not writer.read()
+        eventually(is_held, "a write to wait for the disk")
+        assert reader.call("GET", "a") == b"old"
 
 
 def test_a_watch_holds_when_the_user_loses_multi(connect):

@@ -18,7 +18,11 @@ pub(crate) fn docs() -> Result<(), String> {
     rust_tests::update_pages()?;
     // The command reference comes from a running node.
     rust_tests::build_binary()?;
-    run(process_tests::pytest()?.arg("tests/docs/test_docs.py").env("UPDATE", "1"))
+    let tests = [
+        "tests/docs/test_docs.py",
+        "tests/scenarios/test_combinations.py::test_the_manual_has_the_table",
+    ];
+    run(process_tests::pytest()?.args(tests).env("UPDATE", "1"))
 }
 
 /// Applies automatic fixes for failed checks.

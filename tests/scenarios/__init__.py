@@ -1,0 +1,1 @@
+"""Applications with invariants, on every deployment, through every event. See README.md."""
