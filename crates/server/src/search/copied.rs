@@ -5,6 +5,7 @@ use std::borrow::Cow;
 use slotward_json::{BudgetExceeded, Document as Json, Path, Value, ValueRef as JsonValue};
 use slotward_keyspace::ValueRef;
 use slotward_search::{Content, Definition, Document, Item, KeyType};
+use slotward_types::UnixMillis;
 
 /// The document fields that an index reads.
 #[derive(Debug, Clone)]
@@ -28,7 +29,12 @@ impl Sources {
     }
 
     /// Copies the needed fields. `None` if the value has the wrong type for this index.
-    pub(crate) fn copy(&self, key: &[u8], value: &ValueRef<'_>) -> Option<DocumentCopy> {
+    pub(crate) fn copy(
+        &self,
+        key: &[u8],
+        value: &ValueRef<'_>,
+        expires_at: Option<UnixMillis>,
+    ) -> Option<DocumentCopy> {
         let fields = match (self.key_type, value) {
             (KeyType::Hash, ValueRef::Hash(hash)) if self.copy_all => {
                 let field = |text: Vec<u8>| Content::One(Item::Text(Cow::Owned(text)));
@@ -51,7 +57,7 @@ impl Sources {
             }
             _ => return None,
         };
-        Some(DocumentCopy { key: key.into(), fields })
+        Some(DocumentCopy { key: key.into(), expires_at, fields })
     }
 }
 
@@ -59,6 +65,7 @@ impl Sources {
 #[derive(Debug)]
 pub(crate) struct DocumentCopy {
     pub(super) key: Box<[u8]>,
+    pub(super) expires_at: Option<UnixMillis>,
     fields: Vec<(Box<[u8]>, Content<'static>)>,
 }
 

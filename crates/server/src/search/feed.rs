@@ -13,10 +13,11 @@ use std::time::{Duration, Instant};
 use slotward_keyspace::{Db, DbIndex, ExpiryPolicy, Locked};
 use slotward_search::Threads;
 use slotward_tier::Prefetch;
-use slotward_types::Slot;
+use slotward_types::{Slot, UnixMillis};
 
 use super::Search;
 use super::copied::DocumentCopy;
+use super::expiries::Expiry;
 use super::helpers::IndexingPool;
 use super::index::SearchIndex;
 use super::linking::link_vector_backlog;
@@ -30,6 +31,8 @@ use crate::platform::{clock, memory};
 pub(super) const TIME_SLICE: Duration = Duration::from_micros(250);
 /// Inbox length that wakes the indexer thread.
 const KEYS_TO_WAKE: usize = 256;
+/// Expired documents that a query queues before it indexes them.
+const EXPIRED_KEYS_AT_ONCE: usize = 256;
 /// The indexer's polling interval, which backs off exponentially while it is not woken.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 const POLL_INTERVAL_MAX: Duration = Duration::from_millis(500);
@@ -157,8 +160,10 @@ impl Search {
         let hashed_key = view.key(key);
         // A value of another type may be offloaded.
         let kind = view.kind(&hashed_key);
+        let expires_at = view.expires_at(&hashed_key).flatten();
         let value = if kind.is_some_and(is_document) { view.peek(&hashed_key) } else { None };
-        let copy_document = |index: &SearchIndex| index.sources.read().copy(key, value.as_ref()?);
+        let copy_document =
+            |index: &SearchIndex| index.sources.read().copy(key, value.as_ref()?, expires_at);
         indexes.into_iter().map(|index| (index.clone(), copy_document(&index))).collect()
     }
 
@@ -189,6 +194,27 @@ impl Search {
         self.inbox.len() >= KEYS_TO_WAKE
             || self.throttles_writers(memory::allocated())
             || self.is_any_scanning()
+    }
+
+    /// Queues some documents whose TTL had ended at `now`, so that they leave the index. Their keys
+    /// may be deleted much later: a replica waits for its master, and a region for the others.
+    ///
+    /// Returns the position to continue behind, if there may be more. No slot lock is needed, since
+    /// a key that is queued once too often is only read again.
+    pub(crate) fn enqueue_expired(
+        &self,
+        index: &SearchIndex,
+        after: Option<Expiry>,
+        now: UnixMillis,
+    ) -> Option<Expiry> {
+        let content = index.content.read();
+        for (number, (expiry, key)) in (1..).zip(content.keys.expired(after, now)) {
+            self.inbox.add(key);
+            if number == EXPIRED_KEYS_AT_ONCE {
+                return Some(expiry);
+            }
+        }
+        None
     }
 
     /// Queues a changed key if an index covers it. Its slot must be locked.

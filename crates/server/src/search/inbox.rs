@@ -32,7 +32,7 @@ struct Queue {
 }
 
 impl Inbox {
-    /// Queues a changed key and returns the queue length. The key's slot must be locked.
+    /// Queues a changed key and returns the queue length. A writer must hold the key's slot.
     pub(super) fn add(&self, key: &[u8]) -> usize {
         let mut queue = self.queue.lock();
         if !queue.queued.contains_key(key) {

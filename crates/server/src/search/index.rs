@@ -180,8 +180,13 @@ impl Content {
             self.keys.remove(key);
             return false;
         };
-        self.keys.set_doc_id(locator, doc_id);
+        self.on_indexed(locator, doc_id, document);
         true
+    }
+
+    fn on_indexed(&mut self, locator: Locator, doc_id: DocId, document: &DocumentCopy) {
+        self.keys.set_doc_id(locator, doc_id);
+        self.keys.set_expiry(locator, document.expires_at);
     }
 
     /// Moves a document to another key, whose own document is removed.
@@ -212,7 +217,7 @@ impl Content {
             threads.map(|threads| self.index.insert_batch(&new, threads)).unwrap_or_default();
         for ((locator, document), doc_id) in new.into_iter().zip(doc_ids) {
             match doc_id {
-                Some(doc_id) => self.keys.set_doc_id(locator, doc_id),
+                Some(doc_id) => self.on_indexed(locator, doc_id, document),
                 None => serial.push(document),
             }
         }

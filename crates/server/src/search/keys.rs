@@ -5,7 +5,9 @@ use std::hash::BuildHasher;
 use foldhash::quality::FixedState;
 use hashbrown::HashTable;
 use slotward_search::{DocId, IdPool, Locator, SparseVec, Vacant, shrink_if_sparse};
-use slotward_types::{Defrag, Relocate, slot_of};
+use slotward_types::{Defrag, Relocate, UnixMillis, slot_of};
+
+use super::expiries::{Expiries, Expiry};
 
 /// Distinguishes successive keys in one entry: a suspended query may resume with the locator of a
 /// deleted key.
@@ -30,6 +32,7 @@ pub(super) struct Keys {
     indexes: IdPool,
     /// Total size of the heap-allocated keys.
     long_key_bytes: usize,
+    expiries: Expiries,
     hasher: FixedState,
 }
 
@@ -94,6 +97,7 @@ impl Keys {
             next_generations: SparseVec::default(),
             indexes: IdPool::default(),
             long_key_bytes: 0,
+            expiries: Expiries::default(),
             hasher: FixedState::with_seed(seed),
         }
     }
@@ -138,6 +142,20 @@ impl Keys {
         *doc_id = new.0;
     }
 
+    /// Sets the expiry time for a locator.
+    pub(super) fn set_expiry(&mut self, Locator(locator): Locator, at: Option<UnixMillis>) {
+        self.expiries.set(locator as u32, at);
+    }
+
+    /// See [`Expiries::due`].
+    pub(super) fn expired(
+        &self,
+        after: Option<Expiry>,
+        now: UnixMillis,
+    ) -> impl Iterator<Item = (Expiry, &[u8])> {
+        self.expiries.due(after, now).map(|expiry| (expiry, self.entries[expiry.1].key()))
+    }
+
     /// Removes a key and returns its document ID.
     pub(super) fn remove(&mut self, key: &[u8]) -> Option<DocId> {
         let Keys { by_key, entries, hasher, .. } = self;
@@ -146,6 +164,7 @@ impl Keys {
         let entry = entries.take(index);
         shrink_if_sparse(by_key, |index| hasher.hash_one(entries[*index].key()));
         self.long_key_bytes -= entry.heap_bytes();
+        self.expiries.set(index, None);
         // An entry that has exhausted its generations is never reused.
         if entry.generation() + 1 < VACANT_GENERATION {
             self.next_generations[index] = entry.generation() + 1;

@@ -13,6 +13,7 @@ mod aliases;
 mod catalog;
 pub(crate) mod copied;
 pub(crate) mod cursors;
+mod expiries;
 pub(crate) mod feed;
 mod helpers;
 mod inbox;

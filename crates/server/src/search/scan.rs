@@ -197,9 +197,8 @@ impl Search {
                 .into_iter()
                 .filter(|one| one.needs_scan(position))
             {
-                let Some(copy) = index.sources.read().copy(entry.key, &entry.value) else {
-                    continue;
-                };
+                let copy = index.sources.read().copy(entry.key, &entry.value, entry.expires_at);
+                let Some(copy) = copy else { continue };
                 copies.len += 1;
                 match copies.by_index.get_mut(&index.name) {
                     Some((_, documents)) => documents.push(copy),

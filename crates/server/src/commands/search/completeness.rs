@@ -15,6 +15,7 @@ use super::query::yield_to_clients;
 use crate::cluster::fan_out::SHARD_WAIT_MAX;
 use crate::execution::call::NodeCall;
 use crate::node::Node;
+use crate::platform::clock;
 use crate::search::feed::IndexProgress;
 use crate::search::{Search, SearchIndex};
 
@@ -94,8 +95,21 @@ fn needs_scan(index: &SearchIndex, args: Args<'_>) -> bool {
     definition.fields.iter().skip(complete).any(may_use)
 }
 
-/// Indexes all earlier writes before a query on this index.
+/// Indexes all earlier writes and expirations before a query on this index.
 pub(super) async fn catch_up(call: &mut NodeCall<'_>, index: &SearchIndex) {
+    let now = clock::unix_now();
+    let mut position = None;
+    loop {
+        position = call.node.search.enqueue_expired(index, position, now);
+        drain_inbox(call, index).await;
+        if position.is_none() {
+            return;
+        }
+        yield_to_clients(call).await;
+    }
+}
+
+async fn drain_inbox(call: &mut NodeCall<'_>, index: &SearchIndex) {
     let search = call.node.search.clone();
     let watermark = search.watermark();
     let started = Instant::now();

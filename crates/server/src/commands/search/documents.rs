@@ -79,7 +79,7 @@ fn may_write(
         let not_found = CmdError::text("Document does not exist");
         return if request.must_exist { Err(not_found) } else { Ok(true) };
     };
-    let document = Sources::of(definition).copy(key, &value);
+    let document = Sources::of(definition).copy(key, &value, None);
     let document = document.ok_or(CmdError::text("Invalid Redis key"))?;
     if !request.replaces {
         return Err(CmdError::text("Document already exists"));
