@@ -109,8 +109,8 @@ enum Attempt {
     Done,
     /// Nothing has run: a pause has started, or it now needs more locks.
     Retry,
-    /// Nothing has run: it needs offloaded values.
-    LacksValues,
+    /// Nothing has run: it needs offloaded values, or earlier replies must be sent first.
+    AdmitAgain,
 }
 
 /// Runs the queued commands and counts the `EXEC`. Returns `false`, with the transaction still open,
@@ -121,7 +121,7 @@ pub(crate) async fn exec(batch: &mut Batch<'_>) -> Result<bool, CloseReason> {
     let start = batch.scratch.reply.len();
     let transaction = batch.conn.transaction.take().unwrap_or_default();
     let watched = std::mem::take(&mut batch.conn.watched);
-    if exec_queued(batch, &transaction, &watched).await? == Attempt::LacksValues {
+    if exec_queued(batch, &transaction, &watched).await? == Attempt::AdmitAgain {
         batch.conn.transaction = Some(transaction);
         batch.conn.watched = watched;
         return Ok(false);
@@ -162,6 +162,10 @@ async fn exec_queued(
         let writes =
             needs.flags.contains(Flags::WRITE) || needs.flags.contains(Flags::MAY_REPLICATE);
         if node.pause.blocks(writes) {
+            // A handover waits for these replies, so they must not wait for the end of its pause.
+            if batch.conn.pending_replies.is_some() {
+                return Ok(Attempt::AdmitAgain);
+            }
             batch.conn.client.set_flag(mark::BLOCKED, true);
             node.pause.wait(writes).await;
             batch.conn.client.set_flag(mark::BLOCKED, false);
@@ -356,7 +360,7 @@ fn run(
     locked: &mut Locked<'static>,
 ) -> Attempt {
     if batch.context().lacks_values(transaction, locked) {
-        return Attempt::LacksValues;
+        return Attempt::AdmitAgain;
     }
     if may_exceed_memory(batch, transaction) {
         batch.context().begin_undo();

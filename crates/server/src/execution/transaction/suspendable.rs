@@ -65,7 +65,7 @@ pub(super) async fn try_exec(
         // After an abandoned attempt, the transaction has ended and cannot be admitted again.
         let is_open = batch.conn.client.has_flag(mark::MULTI);
         if is_open && batch.context().lacks_values(transaction, &mut locks.locked) {
-            return Ok(Attempt::LacksValues);
+            return Ok(Attempt::AdmitAgain);
         }
         // Checked under the locks, because a function may have been replaced meanwhile.
         let is_speculative = !exclusive && !is_cluster && !keeps_to_its_keys(worker, transaction);
