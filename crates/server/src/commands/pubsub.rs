@@ -314,10 +314,15 @@ fn send(call: &mut NodeCall<'_>, scope: Scope) -> CommandResult {
     let channel = &argv[1];
     let text = &argv[2];
     let is_cluster = call.live.settings.cluster_enabled;
+    let is_replayed = call.conn.client.has_flag(mark::MASTER);
+    // The AOF holds the messages that were sent to replicas. Subscribers have had them already.
+    if is_replayed && node.persistence.loading.is_active() {
+        call.reply.integer(0);
+        return Ok(());
+    }
     // A master has passed on what its replicas get from it.
-    let crosses_regions = node.is_active_region()
-        && call.live.settings.region_pubsub
-        && !call.conn.client.has_flag(mark::MASTER);
+    let crosses_regions =
+        node.is_active_region() && call.live.settings.region_pubsub && !is_replayed;
     let conn = &mut *call.conn;
     conn.has_published = true;
     // Append under the channel's lock, so that log order matches channel order: replicas publish
