@@ -29,10 +29,12 @@ use crate::services::regions::Mode;
 use crate::services::tracking::PendingInvalidations;
 
 /// A script's time slice. Yielding costs a microsecond or two.
-const SLICE_MICROS: f64 = 100.0;
+const SLICE_MICROS: u64 = 100;
+/// The longest slice of a script on a busy worker.
+const SLICE_MICROS_MAX: u64 = 5000;
 
 /// Number of slices a script may run without yielding while a barrier action is pending.
-const BARRIER_GRACE_SLICES: u64 = SHORT_RUN.as_micros() as u64 / SLICE_MICROS as u64;
+const BARRIER_GRACE_SLICES: u64 = SHORT_RUN.as_micros() as u64 / SLICE_MICROS;
 
 pub(super) const KILLED: &str = "ERR Script killed by user with SCRIPT KILL...";
 pub(super) const INTERRUPTED: &str =
@@ -135,7 +137,7 @@ impl Session {
             has_run_write: false,
             skips_propagation: false,
             slice_start: now,
-            slice_ticks: (SLICE_MICROS * clock::ticks_per_micro()) as u64,
+            slice_ticks: clock::micros_to_ticks(SLICE_MICROS),
             handle: None,
             invalidations: None,
             local_keys: None,
@@ -182,6 +184,13 @@ impl Session {
             && (ticks >= self.slice_ticks * BARRIER_GRACE_SLICES
                 || self.handle.is_some()
                 || !node.barrier.has_pending_action())
+    }
+
+    /// Makes the next slice as long as the script has just waited. It holds locks, so it must not
+    /// fall to a small share of a busy worker: its clients would get `BUSY`.
+    pub(super) fn make_up_for_wait(&mut self, waited_ticks: u64) {
+        let [shortest, longest] = [SLICE_MICROS, SLICE_MICROS_MAX].map(clock::micros_to_ticks);
+        self.slice_ticks = waited_ticks.clamp(shortest, longest);
     }
 
     /// Whether the script must abort. A shutdown or a role change ends it only if no write remains.

@@ -249,7 +249,9 @@ pub(crate) async fn run_to_completion(
     let mut step = Step::Blocked;
     let mut thread = None::<ScriptThread>;
     loop {
+        let suspended_at = Ticks::now();
         wait(batch, &mut running.session).await;
+        running.session.make_up_for_wait(Ticks::now().since(suspended_at));
         let must_abort = running.session.must_abort(&batch.context());
         step = match &mut thread {
             Some(thread) if step == Step::Paused && !must_abort => {
