@@ -5,6 +5,7 @@ import pytest
 from support import harness
 from support.command_table import DEBUG, Client, split
 from support.harness import HOST, eventually
+from support.resp import Connection
 
 pytestmark = pytest.mark.usefixtures("production_workers")
 
@@ -65,3 +66,20 @@ def test_a_log_with_more_databases_is_not_cut(start_node):
     assert node.start(wait=False).process.wait(harness.DEADLINE_S) == 1 and "raise `databases`" in node.log
     node.command[-1] = "32"
     assert node.start().call("GET", "k", db=20) == "v"
+
+
+def test_messages_are_not_delivered_again_while_the_aof_loads(start_node):
+    node = start_node(*AOF)
+    node.call("DEBUG", "POPULATE", 2000)
+    node.call("BGREWRITEAOF")
+    eventually(lambda: not node.info("persistence")["aof_rewrite_in_progress"], "the rewrite")
+    Client(node).pipeline([["PUBLISH", "news", "old"], ["SET", "after", 1]])
+    assert node.stop() == 0
+    node.command += ["--key-load-delay", "10000"]
+    node.start(wait=False)
+    subscriber = eventually(lambda: Connection(node.port), "the port")
+    assert subscriber.call("SUBSCRIBE", "news") and node.info("persistence")["loading"]
+    node.call("CONFIG", "SET", "key-load-delay", 0)
+    eventually(lambda: node.call("GET", "after"), "the load")
+    node.call("PUBLISH", "news", "new")
+    assert subscriber.read() == [b"message", b"news", b"new"]

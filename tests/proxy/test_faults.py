@@ -233,3 +233,22 @@ def test_a_transaction_that_was_queued_before_a_handover_is_redirected(cluster, 
     assert fails(direct.call("EXEC"), f"MOVED {SLOT} {new.address}")
     assert proxied.call("EXEC") == [1]
     old.call("CONFIG", "SET", "maxmemory", 0)
+
+
+def test_a_handover_keeps_the_client_of_a_transaction_that_waits_for_its_slot(cluster):
+    old, new = cluster.owner, replica_of(cluster, cluster.owner)
+    other_key = next(key for key in map(str, itertools.count()) if cluster.master_of(key) is old)
+    holder, client = Connection(old.port), Connection(old.port)
+    hold = """local function now() local time = redis.call('TIME') return time[1] * 1000 + time[2] / 1000 end
+              local start = now()
+              redis.call('PUBLISH', 'held', '')
+              while now() < start + 500 do end"""
+    watcher = Connection(old.port)
+    watcher.call("SUBSCRIBE", "held")
+    holder.send_all([["EVAL", hold, 1, "b"]])
+    watcher.read()
+    client.send_all([["INCR", other_key], ["MULTI"], ["INCR", "b"], ["EXEC"]])
+    hand_over(cluster, new)
+    *_, result = (client.read() for _ in range(4))
+    # On a slow machine, the script may end before the handover begins.
+    assert result == [1] or fails(result, "MOVED") or fails(result, "EXECABORT Transaction discarded because of prev")

@@ -95,6 +95,8 @@ def main():
         verdict = "FAILED" if outcome.failures else "known" if outcome.known else "ok"
         print(f"[{len(outcomes):>3}/{len(scenarios)}] {verdict:<6} {outcome.seconds:>3.0f} s  {outcome.scenario.name}")
         _print_failures(outcome.failures + outcome.known)
+        if outcome.beside_others:
+            print(f"    ran again alone, after {outcome.beside_others[0]}")
         sys.stdout.flush()
     if _report(outcomes, arguments):
         return 1

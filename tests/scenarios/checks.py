@@ -21,6 +21,12 @@ COST_GROWTH, CORE_MARGIN = 3, 0.25
 
 
 def invariant(run, _reference):
+    evicted = sum(value for reading in run.readings.values() for (field, _), value in reading.counters.items()
+                  if field == "evicted_keys")
+    if evicted and not run.scenario.evicts:
+        # Whatever else is wrong may follow from this.
+        yield "keys were evicted, although the data fit"
+        return
     counts = collections.Counter(message for application in run.applications for message in application.violations)
     for message, count in counts.items():
         yield message + f" ({count} times)" * (count > 1)
@@ -137,6 +143,11 @@ def steady_state(run, _reference):
         (early, early_cores), (late, late_cores) = cost("start", "before the event"), cost("after the event", "end")
         if late > COST_GROWTH * early and late_cores > early_cores + CORE_MARGIN:
             yield f"a step takes {late * 1e6:.0f} µs of CPU time at the end, and {early * 1e6:.0f} µs at the start"
+
+
+def depends_on_time(check, message):
+    """Whether other runs on the same cores could have caused the failure."""
+    return check == "steady state" or (check == "progress" and "was held up" in message)
 
 
 CHECKS = {

@@ -19,6 +19,7 @@ from .sites import run_tool, wait
 CONDITION_S = 4
 # How long a snapshot is made to take, as that of a larger data set would.
 SNAPSHOT_S = 3
+SLOW_FSYNC_S = 5
 STUCK_SCRIPT = "redis.call('INCR', KEYS[1]) while true do redis.call('EXISTS', KEYS[1]) end"
 
 SNAPSHOT_MEMORY = "A snapshot, AOF rewrite, full sync or backup"
@@ -103,11 +104,11 @@ def export(run):
 @event("slow-fsync", "Slow fsync", needs={"aof"}, memory_rows=("An AOF on a slow disk",), breaks_disks=True)
 def slow_fsync(run):
     disk = run.deployment.disks[run.busiest_shard().master]
-    disk.slow_down(5000)
-    run.sleep(CONDITION_S + 2)
+    disk.slow_down(SLOW_FSYNC_S * 1000)
+    run.sleep(1.5)
     disk.repair()
-    # The last slow call is still under way.
-    time.sleep(1)
+    # The last slow call may just have begun.
+    time.sleep(SLOW_FSYNC_S)
 
 
 def _pin(pid, cores):

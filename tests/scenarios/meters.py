@@ -43,7 +43,7 @@ def read_counters(nodes):
         with contextlib.suppress(OSError):
             state = client.info(node.port, "replication", "persistence", "stats", "tier")
             for field in ("master_repl_offset", "aof_current_size", "tier_written_bytes", "tier_reads",
-                          "keyspace_hits", "keyspace_misses"):
+                          "keyspace_hits", "keyspace_misses", "evicted_keys"):
                 counters[field, node.pid] = int(state.get(field, 0))
             counters["cpu", node.pid] = _cpu_seconds(node.pid)
     return counters

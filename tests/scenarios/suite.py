@@ -1,6 +1,7 @@
 """Runs scenarios side by side, each in a process and a network namespace of its own."""
 
 import concurrent.futures
+import itertools
 import multiprocessing
 import pathlib
 import random
@@ -13,7 +14,7 @@ from typing import NamedTuple
 from support import harness, isolation
 
 from . import reference
-from .checks import CHECKS
+from .checks import CHECKS, depends_on_time
 from .events import EVENTS
 from .known_failures import KNOWN_FAILURES
 from .run import Run
@@ -46,6 +47,8 @@ class Outcome(NamedTuple):
     seconds: float
     # Holds the logs if there are failures.
     folder: pathlib.Path
+    # The failures of an earlier run, if this one ran alone.
+    beside_others: list = ()
 
 
 def _judge(scenario, event, folder, options):
@@ -117,11 +120,17 @@ def processes(jobs):
 
 
 def run_all(scenarios, options, jobs):
-    """Yields the outcomes as they complete."""
-    pool = processes(jobs)
+    """Yields the outcomes as they complete. A run that was merely slow is judged again at the end, alone."""
+    pool, slow = processes(jobs), []
     try:
         futures = [pool.submit(run_one, scenario, options) for scenario in scenarios]
         for future in concurrent.futures.as_completed(futures):
-            yield future.result()
+            outcome = future.result()
+            if jobs > 1 and outcome.failures and all(itertools.starmap(depends_on_time, outcome.failures)):
+                slow.append(outcome)
+            else:
+                yield outcome
+        for outcome in slow:
+            yield pool.submit(run_one, outcome.scenario, options).result()._replace(beside_others=outcome.failures)
     finally:
         pool.shutdown(cancel_futures=True)

@@ -53,12 +53,13 @@ def test_the_manual_has_a_bound_for_every_scenario_and_no_other(possible, tmp_pa
 def test_each_known_failure_has_an_example_that_can_show_it():
     for entry in KNOWN_FAILURES:
         example = parse(entry.example)
-        assert planning.is_possible(example) and entry.traits <= example.traits(), entry.reason
-        assert entry.traits & {"tier", "active"}, "other faults are fixed, not listed"
+        traits = [set(words.split()) for words in entry.symptoms]
+        assert planning.is_possible(example) and any(each <= example.traits() for each in traits), entry.reason
+        assert all(each & {"tier", "active"} for each in traits), "other faults are fixed, not listed"
 
 
 def test_a_known_failure_excuses_only_itself_and_must_keep_failing(monkeypatch):
-    entry = KnownFailure("Tiers are slow", {"tier"}, "^progress", "bank/single/none/tier")
+    entry = KnownFailure("Tiers are slow", "bank/single/none/tier", {"tier": "^progress"})
     monkeypatch.setattr(suite, "KNOWN_FAILURES", [entry])
     slow, torn = suite.Failure("progress", "slow"), suite.Failure("invariant", "torn")
     assert suite.apply_known_failures(parse("cache/group/crash/tier"), [slow, torn]) == ([torn], [slow])

@@ -242,3 +242,26 @@ def test_each_key_is_found_once_while_its_slot_migrates(cluster):
             done.set()
         for reader in readers:
             reader.result()
+
+
+@pytest.mark.parametrize("is_indexed_first", [True, False])
+def test_expired_documents_are_in_no_count_or_page_before_they_are_deleted(start_node, is_indexed_first):
+    master = start_node(*DEBUG)
+    replica = start_node("--replicaof", f"{HOST} {master.port}")
+    master.call("DEBUG", "SET-ACTIVE-EXPIRE", 0)
+    create = ("FT.CREATE", "i", "SCHEMA", "price", "NUMERIC", "SORTABLE")
+    if is_indexed_first:
+        master.call(*create)
+    fill(master.client(), 1000)
+    with master.client().pipeline(transaction=False) as pipe:
+        for number in range(995):
+            pipe.pexpire(f"d{number}", 2000)
+        pipe.persist("d0").rename("d1", "renamed").execute()
+    if not is_indexed_first:
+        master.call(*create)
+    master.wait_replicated(1)
+    eventually(lambda: not replica.call("EXISTS", "d994"), "the documents to expire")
+    for node in (replica, master):
+        assert node.call("DBSIZE") == 1000
+        assert node.call("FT.SEARCH", "i", "*", "NOCONTENT", "SORTBY", "price", "LIMIT", 0, 2) == [6, "d0", "d995"]
+        assert node.call("FT.AGGREGATE", "i", "*", "GROUPBY", 0, "REDUCE", "COUNT", 0)[1][1] == "6"

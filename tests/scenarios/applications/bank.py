@@ -12,7 +12,7 @@ TRANSFER = """redis.call('HINCRBY', KEYS[1], 'balance', -ARGV[1])
               for n = 1, 100 * ARGV[2] do risk = risk + n end
               return redis.call('HINCRBY', KEYS[2], 'balance', ARGV[1])"""
 LIBRARY = f"#!lua name=bank\nredis.register_function('transfer', function(KEYS, ARGV) {TRANSFER} end)"
-SLOW_READS = 120_000
+SLOW_READS = 80_000
 
 
 class Bank(Application):
@@ -29,7 +29,8 @@ class Bank(Application):
         client.load_functions(LIBRARY)
 
     def services(self):
-        return [Service("teller", self.step, self.pace), Service("batch", self._transfer_slowly, 0.5),
+        # Each calm phase of a run gets a slow transfer, so that their costs can be compared.
+        return [Service("teller", self.step, self.pace), Service("batch", self._transfer_slowly, 0.7),
                 Service("auditor", self._audit_one, 10, is_read_only=True)]
 
     def _choose(self, branch):

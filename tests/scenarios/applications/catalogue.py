@@ -69,7 +69,8 @@ class Catalogue(Application):
         for size, (total, *page) in zip(sizes, replies, strict=True):
             self.expect(len(after) <= total <= len(before), f"a search in {where} counts offers that do not exist"
                         if total > len(before) else f"a search in {where} counts too few offers")
-            self.expect(set(page) <= before and len(page) >= min(size, len(after)),
+            # An offer that expires during the query may leave a gap in the page.
+            self.expect(set(page) <= before and len(page) >= min(size, len(before)) - len(before - after),
                         f"a search in {where} returns a short page, or offers that do not exist")
 
     def check(self, copy):
