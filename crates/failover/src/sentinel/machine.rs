@@ -548,6 +548,7 @@ impl SentinelMachine {
         // Nodes may only now start to send heartbeats here.
         if self.is_learner() && voters.contains(&self.id) {
             self.listening_since = now;
+            self.nodes.values_mut().for_each(WatchedNode::forget_closed_stream);
         }
         self.voters = voters;
         self.leader = leader;

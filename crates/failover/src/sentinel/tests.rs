@@ -77,6 +77,13 @@ fn non_voter_sends_no_votes() {
 fn new_voter_gives_a_master_time_to_connect() {
     let mut machine = sentinel(9);
     let timeout = 10_000 + machine.topology().timing.down_after.0;
+    // The master connected while this sentinel was a voter before, and no probe has reached it.
+    let master = machine.topology().shards.values().next().unwrap().master;
+    let stream = StreamId(1);
+    for event in [SentinelEvent::StreamOpened(stream, master), SentinelEvent::StreamClosed(stream)]
+    {
+        machine.step(Millis(1), event, &mut Vec::new());
+    }
     votes(&mut machine, [1, 2, 3], 1..10_000);
     assert_eq!(votes(&mut machine, [1, 2, 9], 10_000..timeout), 0);
     assert!(votes(&mut machine, [1, 2, 9], timeout..timeout + 100) > 0);

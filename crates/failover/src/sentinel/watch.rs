@@ -81,6 +81,11 @@ impl WatchedNode {
         true
     }
 
+    /// Drops the evidence that the node has exited. It may have returned without connecting here.
+    pub(super) fn forget_closed_stream(&mut self) {
+        self.closed = None;
+    }
+
     pub(super) fn on_heartbeat(&mut self, now: Millis, heartbeat: Heartbeat) {
         self.last_seen = now;
         self.disk_unhealthy_since = match heartbeat.disk {
