@@ -163,7 +163,8 @@ async fn exec_queued(
             needs.flags.contains(Flags::WRITE) || needs.flags.contains(Flags::MAY_REPLICATE);
         if node.pause.blocks(writes) {
             // A handover waits for these replies, so they must not wait for the end of its pause.
-            if batch.conn.pending_replies.is_some() {
+            // After an abandoned attempt, the transaction cannot be admitted again.
+            if batch.conn.pending_replies.is_some() && batch.conn.client.has_flag(mark::MULTI) {
                 return Ok(Attempt::AdmitAgain);
             }
             batch.conn.client.set_flag(mark::BLOCKED, true);

@@ -31,14 +31,19 @@ impl Expiries {
         self.by_time.extend(expires_at.map(|at| (at, entry)));
     }
 
-    /// The expiries up to `now` in ascending order, starting behind `after`.
+    /// An estimate: the nodes of both trees are about two thirds full.
+    pub(super) fn heap_bytes(&self) -> usize {
+        self.by_entry.len() * 3 * size_of::<Expiry>()
+    }
+
+    /// The expiries before `now` in ascending order, starting behind `after`.
     pub(super) fn due(
         &self,
         after: Option<Expiry>,
         now: UnixMillis,
     ) -> impl Iterator<Item = Expiry> {
         let start = after.map_or(Bound::Unbounded, Bound::Excluded);
-        self.by_time.range((start, Bound::Unbounded)).copied().take_while(move |(at, _)| *at <= now)
+        self.by_time.range((start, Bound::Unbounded)).copied().take_while(move |(at, _)| *at < now)
     }
 }
 
@@ -54,6 +59,6 @@ mod tests {
         }
         let due = |after, now| expiries.due(after, UnixMillis(now)).collect::<Vec<_>>();
         assert_eq!(due(None, 30), [(UnixMillis(20), 2)]);
-        assert_eq!(due(Some((UnixMillis(20), 2)), 40), [(UnixMillis(40), 1)]);
+        assert_eq!(due(Some((UnixMillis(20), 2)), 41), [(UnixMillis(40), 1)]);
     }
 }

@@ -208,6 +208,7 @@ impl Keys {
             + self.entries.heap_bytes()
             + self.next_generations.heap_bytes()
             + self.indexes.heap_bytes()
+            + self.expiries.heap_bytes()
             + self.by_key.allocation_size()
     }
 
