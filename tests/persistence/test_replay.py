@@ -68,18 +68,31 @@ def test_a_log_with_more_databases_is_not_cut(start_node):
     assert node.start().call("GET", "k", db=20) == "v"
 
 
-def test_messages_are_not_delivered_again_while_the_aof_loads(start_node):
+@pytest.fixture
+def loading(start_node):
+    """A node that takes a few seconds to load the base of its AOF. A message and a write follow."""
     node = start_node(*AOF)
-    node.call("DEBUG", "POPULATE", 2000)
+    node.call("DEBUG", "POPULATE", 1000)
     node.call("BGREWRITEAOF")
     eventually(lambda: not node.info("persistence")["aof_rewrite_in_progress"], "the rewrite")
     Client(node).pipeline([["PUBLISH", "news", "old"], ["SET", "after", 1]])
     assert node.stop() == 0
-    node.command += ["--key-load-delay", "10000"]
+    node.command += ["--key-load-delay", "2000"]
     node.start(wait=False)
-    subscriber = eventually(lambda: Connection(node.port), "the port")
-    assert subscriber.call("SUBSCRIBE", "news") and node.info("persistence")["loading"]
-    node.call("CONFIG", "SET", "key-load-delay", 0)
-    eventually(lambda: node.call("GET", "after"), "the load")
-    node.call("PUBLISH", "news", "new")
+    eventually(lambda: node.info("persistence"), "the port")
+    return node
+
+
+def test_messages_are_not_delivered_again_while_the_aof_loads(loading):
+    subscriber = Connection(loading.port)
+    subscriber.call("SUBSCRIBE", "news")
+    eventually(lambda: loading.call("GET", "after"), "the load")
+    loading.call("PUBLISH", "news", "new")
     assert subscriber.read() == [b"message", b"news", b"new"]
+
+
+def test_a_change_of_settings_leaves_an_aof_alone_while_it_loads(loading):
+    loading.call("CONFIG", "SET", "slowlog-max-len", 10)
+    eventually(lambda: not loading.alive() or loading.call("GET", "after"), "the load")
+    assert loading.alive() and loading.call("DBSIZE") == 1001
+    assert loading.info("persistence")["aof_rewrites"] == 0

@@ -155,6 +155,7 @@ pub(crate) fn change(
         roll_back(node, new_config.settings(), config.settings());
         return refuse(name, &error.to_string());
     }
+    let had_aof = config.settings().appendonly;
     *config = new_config;
     // Publish under the lock, so that concurrent changes become visible in order.
     node.publish_settings(&config);
@@ -167,7 +168,7 @@ pub(crate) fn change(
         // allocations.
         slotward_tasks::spawn_local(eviction::evict_in_background(worker.clone()));
     }
-    aof::on_settings(node);
+    aof::on_settings(node, had_aof);
     control::on_settings(node, rows.iter().any(|row| row.per_node));
     Ok(())
 }

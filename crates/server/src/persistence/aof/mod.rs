@@ -406,8 +406,8 @@ pub(crate) fn finish(node: &Arc<Node>) {
     }
 }
 
-/// Applies changed settings.
-pub(crate) fn on_settings(node: &Arc<Node>) {
+/// Applies changed settings. `was_enabled` is the previous value of `appendonly`.
+pub(crate) fn on_settings(node: &Arc<Node>, was_enabled: bool) {
     let settings = node.live.load().settings.clone();
     let is_sync_always = SyncPolicy::from_setting(settings.appendfsync) == SyncPolicy::Always;
     if is_sync_always
@@ -418,6 +418,9 @@ pub(crate) fn on_settings(node: &Arc<Node>) {
         node.persistence.aof.release_to(node.persistence.aof.durable_offset.load(Ordering::SeqCst));
     }
     match (settings.appendonly, node.persistence.aof.phase()) {
+        // At startup, the AOF is off until it is loaded. A rewrite would replace it with the part
+        // that is in memory so far.
+        (true, Phase::Off) if was_enabled && node.persistence.loading.is_active() => {}
         (true, Phase::Off) => rewrite::enable(node),
         (false, Phase::Starting | Phase::On) => rewrite::disable(node),
         // The fsync policy or the retention of old files may have changed.
