@@ -5,6 +5,7 @@ import contextlib
 import itertools
 import signal
 import threading
+import time
 
 import pytest
 
@@ -12,7 +13,7 @@ from support import harness
 from support.command_table import DEBUG
 from support.harness import HOST, eventually
 from support.proxy import fails, primary, reader, running
-from support.resp import Connection, Status
+from support.resp import Connection, Error, Status
 from support.shards import SLOT, hand_over, open_slot, replica_of
 
 
@@ -235,20 +236,16 @@ def test_a_transaction_that_was_queued_before_a_handover_is_redirected(cluster, 
     old.call("CONFIG", "SET", "maxmemory", 0)
 
 
-def test_a_handover_keeps_the_client_of_a_transaction_that_waits_for_its_slot(cluster):
+def test_a_handover_does_not_wait_for_a_transaction_that_it_has_paused(cluster):
     old, new = cluster.owner, replica_of(cluster, cluster.owner)
     other_key = next(key for key in map(str, itertools.count()) if cluster.master_of(key) is old)
     holder, client = Connection(old.port), Connection(old.port)
-    hold = """local function now() local time = redis.call('TIME') return time[1] * 1000 + time[2] / 1000 end
-              local start = now()
-              redis.call('PUBLISH', 'held', '')
-              while now() < start + 500 do end"""
-    watcher = Connection(old.port)
-    watcher.call("SUBSCRIBE", "held")
-    holder.send_all([["EVAL", hold, 1, "b"]])
-    watcher.read()
+    holder.send_all([["EVAL", "while true do redis.call('GET', KEYS[1]) end", 1, "b"]])
+    # A handover ends a script at once if that has run for a second.
+    time.sleep(1.2)
     client.send_all([["INCR", other_key], ["MULTI"], ["INCR", "b"], ["EXEC"]])
+    eventually(lambda: old.call("GET", other_key) == "1", "the first write")
     hand_over(cluster, new)
-    *_, result = (client.read() for _ in range(4))
-    # On a slow machine, the script may end before the handover begins.
-    assert result == [1] or fails(result, "MOVED") or fails(result, "EXECABORT Transaction discarded because of prev")
+    first, _, _, result = (client.read() for _ in range(4))
+    # It would run on the old master if the handover had waited until its pause ended.
+    assert first == 1 and isinstance(result, Error)

@@ -20,12 +20,15 @@ DISK_READ_MARGIN = 0.1
 COST_GROWTH, CORE_MARGIN = 3, 0.25
 
 
+def _has_evicted_too_early(run):
+    counts = (value for reading in run.readings.values() for (field, _), value in reading.counters.items()
+              if field == "evicted_keys")
+    return any(counts) and not run.scenario.full
+
+
 def invariant(run, _reference):
-    evicted = sum(value for reading in run.readings.values() for (field, _), value in reading.counters.items()
-                  if field == "evicted_keys")
-    if evicted and not run.scenario.evicts:
-        # Whatever else is wrong may follow from this.
-        yield "keys were evicted, although the data fit"
+    if _has_evicted_too_early(run):
+        # The check for memory reports the cause.
         return
     counts = collections.Counter(message for application in run.applications for message in application.violations)
     for message, count in counts.items():
@@ -81,6 +84,8 @@ def _over_plan(who, peak, planned):
 
 
 def memory(run, _reference):
+    if _has_evicted_too_early(run):
+        yield "keys were evicted, although the data fit"
     rows = {"Data and the process", *run.event.memory_rows}
     if run.scenario.aof:
         # Rewrites start by themselves.

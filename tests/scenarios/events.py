@@ -38,6 +38,7 @@ class Event(NamedTuple):
     # Whether it may send the whole data set somewhere.
     copies_data: bool = False
     breaks_disks: bool = False
+    runs_on_redis: bool = True
 
 
 EVENTS = {}
@@ -184,8 +185,10 @@ def handover(run):
         run.site.hand_over(shard)
 
 
-@event("no-majority", "Planned failover without a majority of the sentinels", needs={"three sentinels"})
+@event("no-majority", "Planned failover without a majority of the sentinels", needs={"three sentinels"},
+       runs_on_redis=False)
 def failover_without_a_majority(run):
+    """Redis Sentinel would force it, and leave two masters."""
     shard, absent = run.busiest_shard(), run.site.sentinels[1:]
     for sentinel in absent:
         sentinel.kill()
@@ -260,7 +263,7 @@ def stuck_script(run):
           contextlib.closing(resp.Connection(master.port)) as operator):
         author.send_all([("EVAL", STUCK_SCRIPT, 1, key)])
         time.sleep(1)
-        operator.send_all([("SHUTDOWN", "NOSAVE")])
+        operator.send_all([run.site.shutdown_without_saving])
         _restart_after_exit(master, "SHUTDOWN NOSAVE")
         run.site.wait_healthy()
     run.absent_keys.append(key)

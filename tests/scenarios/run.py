@@ -68,6 +68,7 @@ class Run:
         self.crashes = []
 
         self._safe_since = self._crossed_since = None
+        self._event_scope = contextlib.ExitStack()
 
     @property
     def site(self):
@@ -103,7 +104,10 @@ class Run:
             time.sleep(TRANSIT_S)
             self._calm_phase("start", "before the event")
             self.event_period[0] = time.monotonic()
-            with self._allowing(self.allowances.lost_messages, self.guarantee.loses_messages or self.on_redis):
+            with self._event_scope:
+                if self.guarantee.loses_messages or self.on_redis:
+                    since = time.monotonic() - TRANSIT_S
+                    self._event_scope.enter_context(self.allowances.lost_messages.covering(since))
                 self.event.happen(self)
                 for site in self.deployment.remaining():
                     site.wait_healthy()
@@ -196,18 +200,15 @@ class Run:
     def losing_writes(self):
         """The block may lose as much as the guarantees allow."""
         now = time.monotonic()
-        # Redis has no bound, and can lose writes in a planned failover too.
-        loss_s = math.inf if self.on_redis else self.guarantee.loss_s
-        start = max(now - loss_s, self._safe_since or now - TRANSIT_S)
-        with contextlib.ExitStack() as stack:
-            if self._crossed_since:
-                self.allowances.hidden_writes.append([start, math.inf])
-                start = self._crossed_since
-            if loss_s:
-                stack.enter_context(self.allowances.lost_writes.covering(start))
+        start = max(now - self.guarantee.loss_s, self._safe_since or now - TRANSIT_S)
+        if self._crossed_since:
+            self.allowances.hidden_writes.append([start, math.inf])
+            start = self._crossed_since
+        if self.on_redis:
+            # It has no bound, loses writes in a planned failover too, and may have two masters for a while.
+            self._event_scope.enter_context(self.allowances.lost_writes.covering(self._safe_since or now - TRANSIT_S))
+        with self.allowances.lost_writes.covering(start) if self.guarantee.loss_s else contextlib.nullcontext():
             yield
-            if self.on_redis:
-                self.site.wait_healthy() if all(node.alive() for node in self.site.nodes) else time.sleep(1)
 
     @contextlib.contextmanager
     def changing_master(self):
@@ -227,8 +228,3 @@ class Run:
         node = harness.real_redis(folder)
         node.command[0] = str(program())
         return node
-
-    @contextlib.contextmanager
-    def _allowing(self, periods, is_allowed):
-        with periods.covering(time.monotonic() - TRANSIT_S) if is_allowed else contextlib.nullcontext():
-            yield

@@ -51,7 +51,8 @@ class Scenario(NamedTuple):
                 and (not self.full or self.policy in APPLICATIONS[self.application].policies))
 
     def runs_on_redis(self):
-        return DEPLOYMENTS[self.deployment].runs_on_redis and not (self.tier or self.insync or self.encryption)
+        return (DEPLOYMENTS[self.deployment].runs_on_redis and EVENTS[self.event].runs_on_redis
+                and not (self.tier or self.insync or self.encryption))
 
 
 OPTIONS = Scenario._fields[4:]

@@ -40,6 +40,7 @@ class Site:
     """`options(node)` returns the settings of a new node."""
 
     group_name = "mymaster"
+    shutdown_without_saving = ("SHUTDOWN", "NOSAVE")
 
     def __init__(self, folder, layout, options):
         self.folder = folder
