@@ -91,8 +91,9 @@ def test_messages_are_not_delivered_again_while_the_aof_loads(loading):
     assert subscriber.read() == [b"message", b"news", b"new"]
 
 
-def test_a_change_of_settings_leaves_an_aof_alone_while_it_loads(loading):
+def test_administration_leaves_an_aof_alone_while_it_loads(loading):
     loading.call("CONFIG", "SET", "slowlog-max-len", 10)
+    Client(loading).call("DEBUG", "LOADAOF")
     eventually(lambda: not loading.alive() or loading.call("GET", "after"), "the load")
     assert loading.alive() and loading.call("DBSIZE") == 1001
     assert loading.info("persistence")["aof_rewrites"] == 0

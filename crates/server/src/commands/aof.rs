@@ -4,6 +4,7 @@ use std::sync::atomic::Ordering;
 
 use slotward_commands::CmdError;
 
+use crate::execution::admission::LOADING;
 use crate::execution::call::{CommandResult, NodeCall};
 use crate::persistence::aof::load::reload_aof;
 use crate::persistence::aof::rewrite;
@@ -21,6 +22,10 @@ pub(crate) fn bgrewriteaof(call: &mut NodeCall<'_>) -> CommandResult {
 
 /// `DEBUG LOADAOF`: drops the data set and reloads it from the AOF.
 pub(crate) async fn debug_load(call: &mut NodeCall<'_>) -> CommandResult {
+    // It would drop the keys that the other load has read, and declare that load complete.
+    if call.node.persistence.loading.is_active() {
+        return Err(CmdError::text(LOADING));
+    }
     reload_aof(call.node).await.map_err(|error| {
         CmdError::Other(format!("ERR Error trying to load the AOF files: {error:#}").into())
     })?;
