@@ -5,8 +5,8 @@
 //! find quickly are covered by the randomized tests in `tests/`.
 
 use slotward_failover::{
-    Entry, FailoverMode, FailoverRequest, NodeEvent, Outcome, Plant, Prepare, PromotionBasis,
-    SentinelEvent, SentinelId, ToNode, plant,
+    Entry, FailoverMode, FailoverRequest, NodeEvent, Outcome, PeerMessage, Plant, Prepare,
+    PromotionBasis, SentinelEvent, SentinelId, ToNode, plant,
 };
 use slotward_topology::{ShardId, Timing};
 use slotward_types::Millis;
@@ -331,7 +331,7 @@ fn forced_too_early(world: &mut World) -> ScenarioResult {
 }
 
 /// Two of three voters renew the master's lease. Then two voters are added, which form a majority
-/// with the third.
+/// with the third, and are told to revoke the epoch before they would time out.
 fn voters_change(world: &mut World) -> ScenarioResult {
     let m = master(world);
     let leader = world.leader();
@@ -345,6 +345,10 @@ fn voters_change(world: &mut World) -> ScenarioResult {
     world.set_voters(5);
     [0, 3, 4].into_iter().for_each(|sentinel| world.notify_membership(sentinel));
     [1, 2].into_iter().for_each(|sentinel| world.delay_link(sentinel, m, 700));
+    let revoke = PeerMessage::Revoke { shard: shard(world), epoch: world.epoch(0) };
+    for added in [3, 4] {
+        world.send_to_sentinel(added, SentinelEvent::FromPeer(SentinelId(0), revoke.clone()));
+    }
     world.run_for(500);
     world.sentinels().for_each(|sentinel| world.notify_membership(sentinel));
     world.run_for(2_000);
