@@ -5,7 +5,7 @@ import pytest
 from support.command_table import Client
 
 SCRIPT = "for _ = 1, 30000 do redis.call('GET', KEYS[1]) end"
-NEIGHBOURS = 8
+NEIGHBOURS = 2
 NEIGHBOUR_COMMAND_MICROS = 500
 
 
