@@ -27,8 +27,8 @@ def _has_evicted_too_early(run):
 
 
 def invariant(run, _reference):
-    if _has_evicted_too_early(run):
-        # The check for memory reports the cause.
+    if _has_evicted_too_early(run) and not run.on_redis:
+        # The check for memory reports the cause. It does not run on Redis.
         return
     counts = collections.Counter(message for application in run.applications for message in application.violations)
     for message, count in counts.items():
