@@ -107,11 +107,9 @@ def disk(run, _reference):
     rows = ["Snapshots: the last one and the next"]
     rows += ["A full sync: one more snapshot, and a rollback file"] * ("replicas" in run.deployment.features)
     rows += ["An AOF during its rewrite"] * run.scenario.aof + ["A tier"] * run.scenario.tier
-    # A region's log has a limit of its own, which no run reaches.
-    if "follower" not in run.deployment.features:
-        size = run.deployment.maxmemory + run.deployment.tier_size
-        yield from _over_plan("a node", max(run.peaks.disk.values(), default=0),
-                              guarantees.planned_bytes("Disk", rows, size))
+    size = run.deployment.maxmemory + run.deployment.tier_size
+    yield from _over_plan("a node", max(run.peaks.disk.values(), default=0),
+                          guarantees.planned_bytes("Disk", rows, size))
 
 
 def _measured_periods(run):

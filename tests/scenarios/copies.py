@@ -24,7 +24,9 @@ def live(run):
         owners = site.slot_owners()
         yield _reading(f"the masters{region}", owners, is_current=True)
         if site.layout.replicas:
-            replicas = {master.port: replica.port for master, (replica,) in site.shards()}
+            shards = site.shards()
+            assert all(shard.replicas for shard in shards), "a master has lost its replica after the event"
+            replicas = {shard.master.port: shard.replicas[0].port for shard in shards}
             yield _reading(f"the replicas{region}", [replicas[port] for port in owners], is_current=True)
 
 
@@ -94,13 +96,26 @@ def imported_file(run, file):
     return _filled_by_tool(run, "an export", "import", file, is_atomic=False)
 
 
+def _replay(run, paths):
+    """Only a full deployment may refuse the files, or writes in them. It then leaves each transaction out whole."""
+    status, output, errors = harness.run_binary("cluster", "rollback", "--json", "--replay", *paths,
+                                                "--cluster", run.site.addresses(), *run.deployment.key_options)
+    if run.scenario.full and "--allow-eviction" in errors:
+        return
+    assert output.startswith("{"), f"a rollback file cannot be replayed: {errors.strip()[-300:]}"
+    summary = json.loads(output)
+    failures = [message for message in summary["messages"] if message.startswith("Failed")]
+    assert status == 0 or (run.scenario.full and failures and all("OOM" in message for message in failures)), (
+        f"a rollback file's replay has failed: {(failures or [errors.strip()])[0][-300:]}")
+    left_out = sum(summary[reason] for reason in ("failed", "expired", "duplicates", "slot_moves", "stream_state"))
+    assert summary["applied"] + left_out == summary["total"], f"a rollback file's replay has skipped writes: {summary}"
+
+
 def with_rollback_files(run):
     """The masters, once the lost writes are replayed. This changes the data, so it comes last."""
     for site in run.deployment.remaining():
         for node in site.nodes:
             names = [file["name"] for file in json.loads(client.ask(node.port, "SLOTWARD", "ROLLBACK", "LIST"))]
             if paths := [node.folder / "rollback" / name for name in names if name.endswith(".aof")]:
-                # Writes that do not fit, or that the masters refuse, are left out whole.
-                harness.run_binary("cluster", "rollback", "--replay", *paths, "--cluster", run.site.addresses(),
-                                   *run.deployment.key_options)
+                _replay(run, paths)
                 yield _reading("the masters after a rollback file's replay", run.site.slot_owners(), is_current=False)

@@ -57,7 +57,9 @@ def _peak_memory(pid):
 
 def _disk_usage(folder):
     total = 0
-    for parent, _, names in os.walk(folder):
+    for parent, directories, names in os.walk(folder):
+        # A region's log has a limit of its own, which no run reaches.
+        directories[:] = [name for name in directories if not name.startswith("region-log-")]
         for name in names:
             with contextlib.suppress(FileNotFoundError):
                 total += os.stat(os.path.join(parent, name)).st_blocks * 512

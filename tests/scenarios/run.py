@@ -12,7 +12,7 @@ from . import client, copies, filling, guarantees, meters
 from .applications import APPLICATIONS
 from .applications.base import LARGE_VALUE_BYTES, SMALL_VALUE_BYTES, Allowances, Shape
 from .applications.bystanders import Crawler, Witness
-from .deployments import DEPLOYMENTS
+from .deployments import DEPLOYMENTS, MAXMEMORY
 from .load import Load
 from .redis_site import RedisSite, program
 from .sites import Site, wait
@@ -35,8 +35,10 @@ class Run:
         self.stretch = stretch
         self.on_redis = on_redis
         application_class = APPLICATIONS[scenario.application]
-        self.deployment = DEPLOYMENTS[scenario.deployment](
-            folder, scenario, application_class.settings, RedisSite if on_redis else Site)
+        settings = application_class.settings
+        if on_redis and not scenario.full:
+            settings = (*settings, "--maxmemory", MAXMEMORY + application_class.reply_bytes)
+        self.deployment = DEPLOYMENTS[scenario.deployment](folder, scenario, settings, RedisSite if on_redis else Site)
         if event.breaks_disks:
             self.deployment.use_faulty_disks()
         self.guarantee = guarantees.for_event(event.row, self.deployment.all_headings())

@@ -138,6 +138,8 @@ class Application:
     extensions = ()
     # Whether its invariant survives the replay of lost writes from rollback files.
     survives_replay = False
+    # The replies that may wait for its clients at once. Redis needs memory for them, or else evicts keys.
+    reply_bytes = 0
     has_hit_rates = False
 
     def __init__(self, shape, allowances, seed, may_be_evicted=False):

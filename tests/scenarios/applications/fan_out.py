@@ -16,6 +16,8 @@ TRAILER_BYTES = 16
 class FanOut(Application):
     pace = 8
     policies = ("noeviction", "allkeys-lru", "allkeys-lfu", "volatile-lru")
+    # After a pause, the publisher catches up with more than one cycle.
+    reply_bytes = 4 * SUBSCRIBERS * LARGE_PER_CYCLE * LARGE_BYTES
 
     def set_up(self, client):
         self.published = []
