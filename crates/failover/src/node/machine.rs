@@ -91,8 +91,8 @@ pub struct NodeMachine {
     has_diverged: bool,
     /// The time since which the sentinel leader has had an older topology than this node.
     leader_behind_since: Option<Millis>,
-    /// The features supported by all sentinels.
-    features: Features,
+    /// The features supported by all sentinels, once a sentinel has reported them.
+    features: Option<Features>,
     timing: Timing,
     voter_count: u32,
     sentinels: BTreeSet<SentinelId>,
@@ -183,7 +183,7 @@ impl NodeMachine {
             stale_since: None,
             has_diverged: false,
             leader_behind_since: None,
-            features: Features::NONE,
+            features: None,
             timing: Timing::default(),
             voter_count: config.sentinel_count,
             sentinels: BTreeSet::new(),
@@ -314,7 +314,8 @@ impl NodeMachine {
     }
 
     /// The features supported by all sentinels, according to the latest acknowledgement.
-    pub fn features(&self) -> Features {
+    /// `None` until the first one arrives.
+    pub fn features(&self) -> Option<Features> {
         self.features
     }
 
@@ -467,7 +468,7 @@ impl NodeMachine {
             self.leader_behind_since = since.filter(|_| leader_version < topology.version);
         }
         if ack.voters > 0 {
-            self.features = ack.features;
+            self.features = Some(ack.features);
         }
 
         let RoleState::Master(master) = &mut self.role_state else { return };

@@ -513,6 +513,8 @@ impl Task {
                 None => tracing::info!(term = status.term, "no known leader"),
             }
         }
+        // Nodes trust the features in any acknowledgement that counts voters, so these come first.
+        self.update_features();
         self.step(SentinelEvent::Leader { leader, voters });
     }
 

@@ -18,8 +18,16 @@ pub(super) struct ChangeContext<'a> {
     pub(super) topology: Option<&'a Arc<Topology>>,
     pub(super) me: Member,
     pub(super) role: NodeRole,
-    /// The features supported by all sentinels.
-    pub(super) features: Features,
+    /// The features supported by all sentinels, if one has reported them yet.
+    pub(super) features: Option<Features>,
+}
+
+impl ChangeContext<'_> {
+    /// Whether a sentinel is known to lack the feature. A node that has just started does not know,
+    /// and can safely send its request: the leader checks the features again.
+    pub(super) fn sentinels_lack(&self, feature: Features) -> bool {
+        self.features.is_some_and(|features| !features.includes(feature))
+    }
 }
 
 /// The action to take for a change.
@@ -139,7 +147,7 @@ pub(crate) fn has_keys_in(node: &Node, slot: Slot) -> bool {
 
 /// With older sentinels, the slot's state is kept only on this node.
 fn open_slot(ctx: &ChangeContext<'_>, slot: Slot, open: Option<OpenSlot>) -> Result<Plan, String> {
-    if open.is_some() && !ctx.features.includes(Features::OPEN_SLOTS) {
+    if open.is_some() && ctx.sentinels_lack(Features::OPEN_SLOTS) {
         return Ok(Plan::Done("OK".to_owned()));
     }
     propose(Entry::SetOpenSlot { by: ctx.me, slot: slot.get(), open })
@@ -233,7 +241,7 @@ fn failover(ctx: &ChangeContext<'_>, force: bool) -> Result<Plan, String> {
         return Err("ERR You should send CLUSTER FAILOVER to a replica".to_owned());
     }
     let is_out_of_sync = shard.is_some_and(|shard| !shard.in_sync.members.contains(&ctx.me));
-    if force && is_out_of_sync && !ctx.features.includes(Features::FORCED_PROMOTION) {
+    if force && is_out_of_sync && ctx.sentinels_lack(Features::FORCED_PROMOTION) {
         return Err("ERR this node is not in the in-sync set, and promoting it needs the feature forced-promotion: upgrade all sentinels first".to_owned());
     }
     if !force && !ctx.node.replication.is_link_up() {

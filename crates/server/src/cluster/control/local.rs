@@ -182,7 +182,7 @@ impl LocalAuthority {
             topology: Some(&topology),
             me: self.me,
             role: NodeRole::Master,
-            features: slotward_topology::Features::NONE,
+            features: Some(slotward_topology::Features::NONE),
         };
         match changes::plan(&ctx, change)? {
             changes::Plan::Done(reply) => Ok((reply, false)),
