@@ -19,7 +19,7 @@ use slotward_topology::{OpenSlot, Route, SlotMap, SlotMarker, SlotRanges};
 use slotward_types::{NodeId, Slot};
 
 use super::fan_out::MigrationGate;
-use crate::execution::execute::ExecutionContext;
+use crate::execution::context::ExecutionContext;
 use crate::node::Node;
 use crate::platform::clock;
 

@@ -11,7 +11,8 @@ use slotward_types::UnixMillis;
 
 use crate::execution::call::NodeCall;
 use crate::execution::conn::Conn;
-use crate::execution::execute::ExecutionContext;
+use crate::execution::context::ExecutionContext;
+use crate::execution::pipeline::{Check, Origin, Request, Stop};
 use crate::node::Node;
 use crate::services::acl::{Account, CachedPermissions, REASONS};
 use crate::services::clients::Client;
@@ -132,59 +133,58 @@ impl ExecutionContext<'_> {
         }
     }
 
-    /// Checks a restricted user's command. If it is denied, replies with an error and returns true.
+    /// Authenticates the client if it needs no password, and checks its user's permissions.
+    #[inline(always)]
+    pub(super) fn check_permissions(
+        &mut self,
+        origin: Origin<'_>,
+        request: &Request<'_>,
+    ) -> Result<(), Stop> {
+        // A module decides for each call whether it acts as the user.
+        let is_trusted = matches!(origin, Origin::Module(_, options) if !options.checks_acl);
+        if is_trusted || !self.conn.needs_acl_check(request.id, request.argv) {
+            return Ok(());
+        }
+        match self.denial(origin, request) {
+            Some(text) => Err(Stop::Reject(Check::Permissions, text.into())),
+            None => Ok(()),
+        }
+    }
+
+    /// Returns the error if the connection's user may not run a command, and logs the denial.
     #[inline(never)]
-    pub(crate) fn reject_if_denied(&mut self, id: CommandId, flags: Flags, argv: Args<'_>) -> bool {
+    fn denial(&mut self, origin: Origin<'_>, request: &Request<'_>) -> Option<String> {
         if self.conn.account.is_none() {
             // The default user may have become `nopass` since the client connected.
             self.conn.set_account(self.node.acl.implicit_account());
         }
         if self.conn.account.is_none() {
-            if !flags.contains(Flags::NO_AUTH) {
-                self.reject(id, "NOAUTH Authentication required.");
-            }
-            return !flags.contains(Flags::NO_AUTH);
+            let needs_login = !request.info.flags.contains(Flags::NO_AUTH);
+            return needs_login.then(|| "NOAUTH Authentication required.".to_owned());
         }
-        let in_multi = self.conn.transaction.is_some();
-        let context = if in_multi { Context::Multi } else { Context::TopLevel };
-        match self.denial(id, argv, context, id, Recipient::Client) {
-            None => false,
-            Some(text) => {
-                self.conn.last_command = id.0;
-                self.reject(id, &text);
-                true
-            }
-        }
-    }
-
-    /// Returns the error if the connection's user may not run a command. `last_command` goes into
-    /// the ACL log's client info.
-    fn denial(
-        &mut self,
-        id: CommandId,
-        argv: Args<'_>,
-        context: Context,
-        last_command: CommandId,
-        recipient: Recipient,
-    ) -> Option<String> {
         let acl_request = AclRequest {
             registry: self.node.commands.registry(),
-            id,
-            argv,
+            id: request.id,
+            argv: request.argv,
             db: self.conn.db.0,
             databases: self.node.keyspace.databases(),
         };
         let user = self.conn.current_permissions(acl_request.registry)?;
-        match user.check(&acl_request) {
-            Ok(()) => user.denied_option(&acl_request).map(|option| {
+        let Err(denied) = user.check(&acl_request) else {
+            return user.denied_option(&acl_request).map(|option| {
                 format!("ERR {option} option of SORT denied due to insufficient ACL permissions.")
-            }),
-            Err(denied) => {
-                let account = self.conn.account.as_ref()?;
-                self.record_denial(account, denied, &acl_request, context, last_command);
-                Some(recipient.text(account, denied, &acl_request))
-            }
-        }
+            });
+        };
+        let (context, recipient) = match origin {
+            Origin::Queued => (Context::Multi, Recipient::Exec),
+            Origin::Script(_) => (Context::Script, Recipient::Script),
+            Origin::Module(..) => (Context::Module, Recipient::Client),
+            _ if self.conn.transaction.is_some() => (Context::Multi, Recipient::Client),
+            _ => (Context::TopLevel, Recipient::Client),
+        };
+        let account = self.conn.account.as_ref()?;
+        self.record_denial(account, denied, &acl_request, context);
+        Some(recipient.text(account, denied, &acl_request))
     }
 
     #[cold]
@@ -194,7 +194,6 @@ impl ExecutionContext<'_> {
         denied: Denied,
         acl_request: &AclRequest<'_>,
         context: Context,
-        last_command: CommandId,
     ) {
         let (reason, object) = reason_of(denied, acl_request);
         let denial = AclDenial {
@@ -206,44 +205,7 @@ impl ExecutionContext<'_> {
             object: &object,
             user: &account.name,
         };
-        denial.record(last_command);
-    }
-
-    /// Rechecks a queued command at `EXEC`. If it is denied, replies with an error and returns
-    /// true.
-    pub(crate) fn reject_queued_if_denied(&mut self, id: CommandId, argv: Args<'_>) -> bool {
-        if self.conn.is_unlimited() {
-            return false;
-        }
-        let last_command = CommandId(self.conn.last_command);
-        let Some(text) = self.denial(id, argv, Context::Multi, last_command, Recipient::Exec)
-        else {
-            return false;
-        };
-        self.worker.stats.command(id.index()).rejected.add(1);
-        self.worker.stats.on_error(&text);
-        self.reply.error(&text);
-        true
-    }
-
-    /// Returns the error if the connection's script may not run a command.
-    #[inline]
-    pub(crate) fn denial_in_script(&mut self, id: CommandId, argv: Args<'_>) -> Option<String> {
-        if self.conn.proxy.is_some()
-            && let Some(error) = self.proxy_error_in_script(id)
-        {
-            return Some(error);
-        }
-        if self.conn.is_unlimited() {
-            return None;
-        }
-        let last_command = CommandId(self.conn.last_command);
-        self.denial(id, argv, Context::Script, last_command, Recipient::Script)
-    }
-
-    /// Like [`Self::denial_in_script`], for a module's `Call`.
-    pub(super) fn denial_in_module(&mut self, id: CommandId, argv: Args<'_>) -> Option<String> {
-        self.denial(id, argv, Context::Module, CommandId(self.conn.last_command), Recipient::Client)
+        denial.record(CommandId(self.conn.last_command));
     }
 
     /// Logs that a module's command was denied a key that it has not declared.
@@ -264,33 +226,6 @@ impl ExecutionContext<'_> {
     pub(crate) fn allows(&self, id: CommandId, argv: Args<'_>) -> bool {
         let account = self.conn.account.as_ref();
         account.is_none_or(|account| account.user.load().check(&self.acl_request(id, argv)).is_ok())
-    }
-
-    /// Returns the error if a blocked client's command is no longer permitted.
-    pub(crate) fn denial_for_blocked(
-        &self,
-        client: &Client,
-        db: u16,
-        (id, argv): (CommandId, Args<'_>),
-    ) -> Option<String> {
-        let account: Arc<Account> = client.account.load_full()?;
-        if account.unlimited.load(Ordering::Relaxed) {
-            return None;
-        }
-        let acl_request = AclRequest { db, ..self.acl_request(id, argv) };
-        let denied = account.user.load().check(&acl_request).err()?;
-        let (reason, object) = reason_of(denied, &acl_request);
-        let denial = AclDenial {
-            node: self.node,
-            client,
-            now: self.admission.now,
-            context: Context::TopLevel,
-            reason,
-            object: &object,
-            user: &account.name,
-        };
-        denial.record(id);
-        Some(Recipient::Client.text(&account, denied, &acl_request))
     }
 }
 

@@ -1,27 +1,53 @@
 //! The part of a command's execution that only an active region needs.
 
-use slotward_commands::{CmdError, CommandId, Expiration, Flags, KeyspaceStore};
+use slotward_commands::{CmdError, Expiration, KeyspaceStore, unmergeable_error};
 use slotward_keyspace::{Db, ExpiryPolicy, Locked};
 use slotward_replication::attachment_command;
 use slotward_resp::{Args, OwnedArgs};
 
-use crate::execution::execute::ExecutionContext;
+use crate::execution::context::ExecutionContext;
+use crate::execution::pipeline::{Check, Origin, Request, Stop};
 
 impl ExecutionContext<'_> {
-    /// Refuses a command that regions cannot merge, by name.
-    #[inline]
-    pub(super) fn check_mergeable(&self, id: CommandId, flags: Flags) -> Result<(), CmdError> {
-        if self.admission.records_changes && flags.contains(Flags::WRITE) {
-            return self.check_write(id);
+    /// Refuses a write that regions cannot merge, by name.
+    #[inline(always)]
+    pub(super) fn check_mergeable(
+        &self,
+        origin: Origin<'_>,
+        request: &Request<'_>,
+    ) -> Result<(), Stop> {
+        if !self.admission.records_changes || !request.writes() {
+            return Ok(());
         }
-        Ok(())
+        self.check_merge_rule(origin, request)
+            .map_err(|error| Stop::reject(Check::Mergeable, error))
     }
 
     #[inline(never)]
-    fn check_write(&self, id: CommandId) -> Result<(), CmdError> {
+    fn check_merge_rule(&self, origin: Origin<'_>, request: &Request<'_>) -> Result<(), CmdError> {
+        if let Origin::Module(module, _) | Origin::ModuleKey(module) = origin {
+            return Err(unmergeable_error(&module.name.to_uppercase()));
+        }
         let registry = self.node.commands.registry();
-        let name = || registry.full_name(id).replace('|', " ").to_uppercase();
-        registry.command(id).merge.check(self.admission.has_merge_v2, name)
+        let name = || registry.full_name(request.id).replace('|', " ").to_uppercase();
+        registry.command(request.id).merge.check(self.admission.has_merge_v2, name)
+    }
+
+    /// Whether `redis.set_repl` may keep a write out of the log. Other regions get it in any case,
+    /// so the replicas need it too.
+    pub(super) fn may_skip_propagation(&self) -> bool {
+        !self.admission.records_changes
+    }
+
+    /// Has the handler report its changes, if other regions need them. Returns whether it will.
+    #[inline]
+    pub(super) fn start_recording(&mut self, request: &Request<'_>) -> bool {
+        let admission = self.admission;
+        let is_recorded = admission.records_changes && request.writes();
+        if is_recorded {
+            self.effects.elements.start(self.conn.db, admission.region, admission.has_merge_v2);
+        }
+        is_recorded
     }
 
     /// Updates the metadata after a write, and adds the notes to the commands to propagate.

@@ -186,7 +186,7 @@ impl Admission {
 
     /// The error reply for a command that touches no data, if it is refused.
     #[inline]
-    pub(crate) fn stale_refusal(&self, flags: Flags) -> Option<&'static str> {
+    pub(super) fn stale_refusal(&self, flags: Flags) -> Option<&'static str> {
         if self.is_loading
             && !flags.contains(Flags::LOADING)
             && (flags.accesses_data() || !self.is_data_dropped)
@@ -245,9 +245,14 @@ impl Admission {
             || node.regions.gate() != self.gate
     }
 
+    /// Whether all writes are refused.
+    pub(crate) fn refuses_writes(&self) -> bool {
+        self.write_refusal.is_some()
+    }
+
     /// The error reply for a command with these flags, if it is refused.
     #[inline]
-    pub(crate) fn refusal(&self, flags: Flags) -> Option<&'static str> {
+    pub(super) fn refusal(&self, flags: Flags) -> Option<&'static str> {
         if !flags.contains(Flags::WRITE) {
             self.read_refusal
         } else if !self.records_changes || self.write_refusal.is_some() {

@@ -22,9 +22,9 @@ use smallvec::SmallVec;
 use crate::execution::blocking;
 use crate::execution::call::{CommandResult, Exec, Handler, NodeCall};
 use crate::execution::conn::Conn;
-use crate::execution::loans;
 use crate::execution::locking::{self, ExclusiveGuard};
 use crate::execution::script::module::{ModuleReplay, needs_exclusive};
+use crate::execution::snapshot_refs;
 use crate::execution::tier::{self, Prepared, StreamCommand};
 use crate::execution::transaction::follows_cross_slot_rules;
 use crate::execution::worker::{PooledScratch, Worker};
@@ -338,11 +338,12 @@ impl<'w> Applier<'w> {
         for command in batch.commands(unit) {
             let loan = node.keyspace.try_lock(command.first_key.slot).and_then(|guard| {
                 let call = (command.id, command.db, command.argv);
-                loans::find(node, &mut Locked::from(guard), call, Some(command.first_key))
+                snapshot_refs::find(node, &mut Locked::from(guard), call, Some(command.first_key))
             });
             if let Some(loan) = loan {
                 // The caller's barrier guard would delay a pending action.
-                Box::pin(loans::wait(node, loan, || node.barrier.has_pending_action())).await;
+                Box::pin(snapshot_refs::wait(node, loan, || node.barrier.has_pending_action()))
+                    .await;
             }
         }
     }

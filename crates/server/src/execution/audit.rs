@@ -4,7 +4,7 @@ use slotward_commands::{CommandId, CommandLookup, Flags};
 use slotward_resp::Args;
 
 use crate::execution::call::{CommandResult, NodeCall};
-use crate::execution::execute::ExecutionContext;
+use crate::execution::context::ExecutionContext;
 
 impl ExecutionContext<'_> {
     /// Logs an executed node command if it is audited.

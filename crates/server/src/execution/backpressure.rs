@@ -7,8 +7,8 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use crate::execution::conn::Conn;
+use crate::execution::context::ExecutionContext;
 use crate::execution::eviction::{self, MemoryStatus, RETRY_DELAY};
-use crate::execution::execute::ExecutionContext;
 use crate::execution::worker::Worker;
 use crate::node::Node;
 
@@ -49,6 +49,11 @@ impl ExecutionContext<'_> {
             self.conn.throttle.is_due = true;
         }
         node.memory_counted() <= maxmemory || self.evict(allocates)
+    }
+
+    /// Whether memory is above the limit. Evicts nothing.
+    pub(crate) fn is_above_maxmemory(&self) -> bool {
+        self.admission.limits_memory && self.node.memory_counted() > self.admission.live.maxmemory
     }
 
     /// Whether memory is above the limit, but there are keys to evict.

@@ -12,12 +12,12 @@ use slotward_types::{has_retained, take_retained};
 use crate::execution::admission::Admission;
 use crate::execution::blocking;
 use crate::execution::conn::{CloseReason, Conn};
-use crate::execution::execute::{ExecutionContext, Flow, Wait};
-use crate::execution::loans;
+use crate::execution::context::{ExecutionContext, Flow, Wait};
 use crate::execution::output_buffer;
 use crate::execution::parked;
 use crate::execution::prepare::{self, PREFETCH_GROUP, PreparedCommand};
 use crate::execution::replies::Replies;
+use crate::execution::snapshot_refs;
 use crate::execution::worker::{READ_BYTES, Scratch, Worker, YieldPermit};
 use crate::execution::writing::{self, REPLY_FLUSH_BYTES, WriteTiming};
 use crate::platform::clock::{self, Ticks};
@@ -326,13 +326,13 @@ impl<'b> Batch<'b> {
         id != u16::MAX
             && may_write(node.commands.info(CommandId(id)).flags)
             && !self.conn.client.has_flag(mark::PROXY_LINK)
-            && loans::must_throttle(node)
+            && snapshot_refs::must_throttle(node)
     }
 
     async fn throttle(&mut self, stream: &Stream) -> Result<(), CloseReason> {
         self.conn.loads = None;
         self.flush(stream).await?;
-        loans::throttle(&self.worker.node).await;
+        snapshot_refs::throttle(&self.worker.node).await;
         self.refresh_admission()
     }
 

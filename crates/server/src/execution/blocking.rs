@@ -27,17 +27,16 @@ use slotward_keyspace::{
     Db, DbIndex, ExpiryPolicy, Key, Locked, ReadyKey, WaitRegistration, Waiter,
 };
 use slotward_proxy::Rejection;
-use slotward_resp::{Args, OwnedArgs, Protocol, Reply, encode_command};
+use slotward_resp::{OwnedArgs, Protocol, Reply, encode_command};
 use slotward_types::{Millis, ReplOffset, Slot, UnixMillis, slot_of};
 use tokio::sync::watch;
 
 use crate::execution::admission::Admission;
-use crate::execution::call::Exec;
-use crate::execution::conn::{CloseReason, Conn, ReplyMode};
-use crate::execution::data_command::DataCall;
-use crate::execution::execute::ExecutionContext;
+use crate::execution::conn::{CloseReason, Conn};
+use crate::execution::context::ExecutionContext;
 use crate::execution::locking;
 use crate::execution::output_buffer;
+use crate::execution::pipeline::{Check, Origin, Request, Stop};
 use crate::execution::wait_acks::AckTarget;
 use crate::execution::worker::{PooledScratch, Worker};
 use crate::execution::writing::deliver_pushes;
@@ -45,6 +44,7 @@ use crate::node::Node;
 use crate::node::role::RoleWord;
 use crate::platform::clock::{self, Ticks};
 use crate::platform::stream::{Stream, poll_read_vec};
+use crate::services::acl::{Account, CachedPermissions};
 use crate::services::client_buffers::Buffer;
 use crate::services::clients::{Client, mark};
 use crate::services::regions::Mode;
@@ -261,31 +261,70 @@ impl BlockedCommand {
     }
 }
 
+/// The part of a connection's state that says whose command runs. A writer's connection takes on a
+/// blocked client's, which is cheaper than a connection for each wakeup.
+struct Identity {
+    client: Arc<Client>,
+    account: Option<Arc<Account>>,
+    permissions: CachedPermissions,
+    db: DbIndex,
+    last_command: u16,
+    last_write: ReplOffset,
+    receives_pushes: bool,
+}
+
+impl Identity {
+    fn of(wait: &BlockedCommand) -> Identity {
+        Identity {
+            client: wait.client.clone(),
+            account: wait.client.account.load_full(),
+            permissions: CachedPermissions::default(),
+            db: wait.db,
+            last_command: wait.id.0,
+            last_write: ReplOffset(0),
+            // Its reads must not be tracked as the writer's.
+            receives_pushes: false,
+        }
+    }
+
+    fn swap(&mut self, conn: &mut Conn) {
+        std::mem::swap(&mut self.client, &mut conn.client);
+        std::mem::swap(&mut self.account, &mut conn.account);
+        std::mem::swap(&mut self.permissions, &mut conn.permissions);
+        std::mem::swap(&mut self.db, &mut conn.db);
+        std::mem::swap(&mut self.last_command, &mut conn.last_command);
+        std::mem::swap(&mut self.last_write, &mut conn.last_write);
+        std::mem::swap(&mut self.receives_pushes, &mut conn.receives_pushes);
+    }
+}
+
 impl ExecutionContext<'_> {
     /// Blocks the client after its command found no data. The caller holds the keys' slots.
     #[cold]
     pub(crate) fn block(
         &mut self,
-        data: &DataCall<'_>,
+        request: &Request<'_>,
         wait_for: WaitFor,
         start: usize,
         locked: &mut Locked<'static>,
     ) {
         let mut indexes = Vec::new();
         // The keys were validated before execution.
-        let _result = self.node.commands.registry().key_indexes(data.id, data.argv, &mut indexes);
+        let _result =
+            self.node.commands.registry().key_indexes(request.id, request.argv, &mut indexes);
         let others = indexes.iter().copied().filter(|index| !wait_for.keys.contains(index));
-        let pins = self.pin_keys(others.clone().filter_map(|index| data.argv.get(index)), locked);
+        let pins =
+            self.pin_keys(others.clone().filter_map(|index| request.argv.get(index)), locked);
         let allocated_before = slotward_allocator::thread_allocated_bytes();
         let partial_reply =
             wait_for.accepts_partial.then(|| self.reply.as_bytes()[start..].to_vec());
         self.reply.truncate(start);
         if self.node.observe.has_watchers() {
-            self.feed_monitors(data.id, data.argv);
+            self.feed_monitors(request.id, request.argv);
         }
         let keyspace = self.node.keyspace;
         let slots_of = |indexes: &mut dyn Iterator<Item = usize>| {
-            let mut slots: Vec<Slot> = indexes.map(|index| slot_of(&data.argv[index])).collect();
+            let mut slots: Vec<Slot> = indexes.map(|index| slot_of(&request.argv[index])).collect();
             slots.sort_unstable();
             slots.dedup();
             slots
@@ -293,12 +332,12 @@ impl ExecutionContext<'_> {
         let slots = slots_of(&mut indexes.iter().copied());
         let wait = Arc::new(BlockedCommand {
             client: self.conn.client.clone(),
-            id: data.id,
+            id: request.id,
             required_slots: slots_of(&mut others.into_iter()),
             ack_target: None,
             replica_ok: self.conn.readonly
-                && data.flags.contains(Flags::READ)
-                && !data.flags.contains(Flags::WRITE),
+                && request.flags.contains(Flags::READ)
+                && !request.flags.contains(Flags::WRITE),
             slots,
             db: self.conn.db,
             protocol: self.conn.protocol,
@@ -306,10 +345,10 @@ impl ExecutionContext<'_> {
             partial_reply: Mutex::new(partial_reply),
             retry: wait_for.retry_at.map(|at| (wait_for.keys.start, watch::Sender::new(at))),
             state: Mutex::default(),
-            args: wait_for.retry_args.unwrap_or_else(|| data.argv.into()),
+            args: wait_for.retry_args.unwrap_or_else(|| request.argv.into()),
         });
         let keys: Vec<Key<'_>> =
-            wait_for.keys.map(|index| keyspace.key(&data.argv[index])).collect();
+            wait_for.keys.map(|index| keyspace.key(&request.argv[index])).collect();
         let waiter: Waiter = wait.clone();
         let registration = keyspace.wait_for(locked, wait.db, &keys, wait_for.wake_mask, &waiter);
         drop(keys);
@@ -344,7 +383,7 @@ impl ExecutionContext<'_> {
         let mode = self.node.regions.gate().mode();
         if self.admission.role.is_master()
             && mode != Mode::Follower
-            && (mode == Mode::Paused || self.admission.refusal(Flags::WRITE).is_some())
+            && (mode == Mode::Paused || self.admission.refuses_writes())
         {
             return Ok(());
         }
@@ -386,9 +425,7 @@ impl ExecutionContext<'_> {
             last_waiter = waiter_id;
             let wait = waiter.downcast::<BlockedCommand>().expect("the waiter is a BlockedCommand");
             let mut state = wait.state.lock();
-            let is_write = node.commands.info(wait.id).flags.contains(Flags::WRITE);
-            let refused = is_write && self.admission.refusal(Flags::WRITE).is_some();
-            if state.ended || refused || wait.client.is_killed() {
+            if state.ended || wait.client.is_killed() {
                 continue;
             }
             for slot in wait.slots.iter().copied() {
@@ -411,66 +448,62 @@ impl ExecutionContext<'_> {
         }
     }
 
-    /// Runs a blocked command. Returns `None` if it stays blocked. A command that accepts partial
-    /// results stops waiting when its key is deleted.
+    /// Runs a blocked command in its client's name. Returns `None` if it stays blocked.
     fn run_blocked(
         &mut self,
         wait: &BlockedCommand,
         locked: &mut Locked<'static>,
         is_deleted: bool,
     ) -> Option<UnblockReply> {
-        let info = *self.node.commands.info(wait.id);
-        let Exec::Data(run) = info.exec else { unreachable!("only data commands wait for keys") };
-        let argv: Args<'_> = wait.args.as_args();
-        let slot = if let [slot] = wait.slots[..] { Some(slot) } else { None };
-        if let Some(text) = self.denial_for_blocked(&wait.client, wait.db.0, (wait.id, argv)) {
-            return Some(self.reject_blocked(wait, &text));
-        }
-        let actor = wait.client.id;
-        let data = DataCall { id: wait.id, flags: info.flags, run, argv, key: None, slot, actor };
-        let db = std::mem::replace(&mut self.conn.db, wait.db);
-        let reply_mode = std::mem::replace(&mut self.conn.reply_mode, ReplyMode::On);
-        // Do not track the blocked command's reads as this connection's.
-        let receives_pushes = std::mem::replace(&mut self.conn.receives_pushes, false);
-        // Attribute the command to the blocked client.
-        let client = std::mem::replace(&mut self.conn.client, wait.client.clone());
-        let last_write = std::mem::replace(&mut self.conn.last_write, ReplOffset(0));
+        let mut identity = Identity::of(wait);
         let mut reply = Reply::new(Vec::new(), wait.protocol);
-        let mut context = ExecutionContext {
-            node: self.node,
-            worker: self.worker,
-            conn: &mut *self.conn,
-            admission: self.admission,
-            reply: &mut reply,
-            effects: &mut *self.effects,
-            last_tick: &mut *self.last_tick,
-        };
-        let outcome = context.call_and_propagate(&data, locked);
-        let wait_for = if outcome.is_ok() { context.effects.take_wait() } else { None };
-        if let (Some((_, retry)), Some(at)) =
-            (&wait.retry, wait_for.as_ref().and_then(|wait_for| wait_for.retry_at))
-        {
-            retry.send_replace(at);
-        }
-        let stays_blocked =
-            wait_for.is_some_and(|wait_for| !(wait_for.accepts_partial && is_deleted));
-        if !stays_blocked {
-            context.finish_command(wait.id, 0, outcome, argv);
-        }
-        let executed_offset = Some(self.conn.last_write);
-        self.conn.db = db;
-        self.conn.reply_mode = reply_mode;
-        self.conn.receives_pushes = receives_pushes;
-        self.conn.client = client;
-        self.conn.last_write = last_write;
-        let role = Some(self.admission.role);
-        if stays_blocked {
-            if let Some(partial_reply) = &mut *wait.partial_reply.lock() {
-                *partial_reply = reply.into_buffer();
+        identity.swap(self.conn);
+        let attempt = self.with_reply(&mut reply).try_blocked(wait, locked, is_deleted);
+        identity.swap(self.conn);
+        match attempt {
+            Ok(true) => Some(UnblockReply {
+                bytes: reply.into_buffer(),
+                role: Some(self.admission.role),
+                executed_offset: Some(identity.last_write),
+                closes: false,
+            }),
+            Ok(false) => {
+                if let Some(partial_reply) = &mut *wait.partial_reply.lock() {
+                    *partial_reply = reply.into_buffer();
+                }
+                None
             }
-            return None;
+            // The node may accept writes again. If its role ends instead, so does the wait.
+            Err(Stop::Reject(Check::Role, _) | Stop::Wait(_) | Stop::Readmit) => None,
+            Err(Stop::Reject(_, text)) => Some(self.reject_blocked(wait, &text)),
         }
-        Some(UnblockReply { bytes: reply.into_buffer(), role, executed_offset, closes: false })
+    }
+
+    /// Returns whether the command has its reply. One that accepts a partial result stops waiting
+    /// when its key is deleted. The writer commits it together with its own command.
+    fn try_blocked(
+        &mut self,
+        wait: &BlockedCommand,
+        locked: &mut Locked<'static>,
+        is_deleted: bool,
+    ) -> Result<bool, Stop> {
+        let request =
+            Request { slots: &wait.slots, ..Request::new(self.node, wait.id, wait.args.as_args()) };
+        let admitted = self.admit(Origin::Unblocked, &request)?;
+        let ready = self.check_locked(admitted, locked)?;
+        let completion = self.execute(ready, locked);
+        if completion.outcome.is_ok()
+            && let Some(wait_for) = self.effects.take_wait()
+        {
+            if let (Some((_, retry)), Some(at)) = (&wait.retry, wait_for.retry_at) {
+                retry.send_replace(at);
+            }
+            if !(wait_for.accepts_partial && is_deleted) {
+                return Ok(false);
+            }
+        }
+        self.complete_nested(completion);
+        Ok(true)
     }
 
     /// Rejects a blocked command that is no longer permitted.

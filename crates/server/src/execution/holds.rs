@@ -2,11 +2,10 @@
 
 use slotward_commands::{CommandId, Flags};
 use slotward_keyspace::{Db, ExpiryPolicy, Key, Locked};
-use slotward_resp::Args;
 
-use crate::execution::call::{CommandInfo, Exec, Handler};
-use crate::execution::data_command::DataCall;
-use crate::execution::execute::ExecutionContext;
+use crate::execution::call::{Exec, Handler};
+use crate::execution::context::ExecutionContext;
+use crate::execution::pipeline::Request;
 use crate::platform::barrier::Hold;
 use crate::platform::clock::{self, Ticks};
 
@@ -23,7 +22,8 @@ pub(crate) type SlowCommand = (CommandId, Ticks);
 impl ExecutionContext<'_> {
     /// Whether a command must wait before it locks its slots.
     #[cold]
-    pub(super) fn is_held(&self, id: CommandId, info: &CommandInfo, argv: Args<'_>) -> bool {
+    pub(super) fn is_held(&self, request: &Request<'_>) -> bool {
+        let Request { id, info, argv, .. } = *request;
         let runs_here = match info.exec {
             _ if self.conn.transaction.is_some() => info.flags.contains(Flags::RUNS_QUEUE),
             Exec::Data(_) | Exec::Module(_) => true,
@@ -46,29 +46,29 @@ impl ExecutionContext<'_> {
     #[cold]
     pub(super) fn is_held_with_keys(
         &mut self,
-        data: &DataCall<'_>,
+        request: &Request<'_>,
         locked: &mut Locked<'static>,
     ) -> bool {
-        let info = self.node.commands.info(data.id);
-        if self.is_held(data.id, info, data.argv) {
+        if self.is_held(request) {
             return true;
         }
-        if data.argv.len() <= info.fast_argc_max || !self.node.barrier.holds(Hold::Large) {
+        if request.argv.len() <= request.info.fast_argc_max || !self.node.barrier.holds(Hold::Large)
+        {
             return false;
         }
-        let mut bytes = data.argv.bytes_total();
-        self.inspect_keys(data, locked, |db, key| bytes += db.stored_bytes(key));
+        let mut bytes = request.argv.bytes_total();
+        self.inspect_keys(request, locked, |db, key| bytes += db.stored_bytes(key));
         if bytes >= LARGE_BYTES_MIN {
             // The next attempt can then wait without queueing for the slots.
-            self.conn.slow_command = Some((data.id, Ticks::now()));
+            self.conn.slow_command = Some((request.id, Ticks::now()));
         }
         bytes >= LARGE_BYTES_MIN
     }
 
     /// Visits the keys of a command that has not run yet.
-    pub(super) fn inspect_keys(
+    fn inspect_keys(
         &self,
-        data: &DataCall<'_>,
+        request: &Request<'_>,
         locked: &mut Locked<'static>,
         mut visit: impl FnMut(&mut Db<'_>, &Key<'_>),
     ) {
@@ -76,13 +76,13 @@ impl ExecutionContext<'_> {
         let admission = self.admission;
         let mut indexes = Vec::new();
         // The handler reports invalid key arguments.
-        if node.commands.registry().key_indexes(data.id, data.argv, &mut indexes).is_err() {
+        if node.commands.registry().key_indexes(request.id, request.argv, &mut indexes).is_err() {
             return;
         }
         let policy = ExpiryPolicy::Ignore;
         let limits = &admission.live.data.limits;
         let mut db = Db::new(node.keyspace, locked, self.conn.db, admission.now, policy, limits);
-        for key in indexes.into_iter().map(|index| node.keyspace.key(&data.argv[index])) {
+        for key in indexes.into_iter().map(|index| node.keyspace.key(&request.argv[index])) {
             if db.holds(key.slot) {
                 visit(&mut db, &key);
             }

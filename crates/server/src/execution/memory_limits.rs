@@ -5,7 +5,7 @@
 use slotward_commands::{CmdError, Flags, SizeLimit};
 
 use crate::execution::call::CommandResult;
-use crate::execution::execute::ExecutionContext;
+use crate::execution::context::ExecutionContext;
 use crate::execution::pending_effects::PendingEffects;
 use crate::node::Node;
 use crate::node::live::LiveSettings;

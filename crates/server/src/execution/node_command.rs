@@ -1,130 +1,176 @@
-//! Executes node commands, then propagates and audits them.
+//! Runs the node commands that wait: async ones, and those that need the worker barrier.
 
-use slotward_commands::{CommandId, Flags};
+use std::pin::Pin;
+use std::task::{Context, Poll, Waker};
+
+use slotward_commands::Flags;
 use slotward_keyspace::Locked;
-use slotward_resp::Args;
 
-use crate::execution::admission::OUT_OF_MEMORY;
-use crate::execution::call::{CommandInfo, CommandResult, Handler, NodeCall};
-use crate::execution::execute::{ExecutionContext, Flow, Wait};
+use crate::execution::batch::Batch;
+use crate::execution::call::{CommandResult, Exec, Handler, HandlerFuture, NodeCall};
+use crate::execution::conn::CloseReason;
+use crate::execution::context::ExecutionContext;
+use crate::execution::pipeline::{Completion, Origin, Ready, Request, Stop};
+use crate::execution::script;
+use crate::node::cluster_change::ConflictRetry;
+use crate::platform::stream::Stream;
+use crate::platform::working_memory;
+
+type ExclusiveHandler = fn(&mut NodeCall<'_>) -> CommandResult;
+
+/// Runs a parked node command. Returns `false` if it must be admitted again.
+pub(super) async fn run(
+    batch: &mut Batch<'_>,
+    stream: &Stream,
+    request: &Request<'_>,
+) -> Result<bool, CloseReason> {
+    let node = &batch.worker.node;
+    let Exec::Node(handler) = request.info.exec else { unreachable!("not a node command") };
+    let mut is_done = match handler {
+        Handler::Exclusive(handler) => try_exclusive(batch, request, handler),
+        _ => false,
+    };
+    if !is_done {
+        // This may be slow, so flush earlier replies first.
+        match request.flags.contains(Flags::READ) {
+            true => batch.flush_before_query(stream).await?,
+            false => batch.flush(stream).await?,
+        }
+        batch.refresh_admission()?;
+        is_done = match handler {
+            Handler::Exclusive(handler) => run_exclusive(batch, request, handler).await,
+            Handler::Async(handler) | Handler::ImmediateOrAsync(_, handler) => {
+                run_async(batch, request, handler).await
+            }
+            Handler::Immediate(_) | Handler::Script(_) => unreachable!("it does not wait here"),
+        };
+        batch.record_query_reply();
+        if request.flags.accesses_data() && !batch.context().has_entry_handed_over() {
+            batch.conn.depend_on_whole_log(batch.admission.role);
+        }
+    }
+    if is_done && request.writes() && matches!(handler, Handler::Exclusive(_)) {
+        node.persistence.saves.wait_for_flush_save().await;
+    }
+    // The command may have made any key ready (`SWAPDB`). So may a suspended script, which only a
+    // write should wait for.
+    if node.keyspace.has_ready() && (request.writes() || !node.barrier.has_long_guards()) {
+        batch.conn.unserved_slots = node.keyspace.ready_slots();
+    }
+    batch.refresh_admission()?;
+    Ok(is_done)
+}
+
+async fn run_async(
+    batch: &mut Batch<'_>,
+    request: &Request<'_>,
+    handler: for<'a> fn(&'a mut NodeCall<'_>) -> HandlerFuture<'a>,
+) -> bool {
+    let mut context = batch.context();
+    let ready = match context.readmit(request) {
+        Ok(ready) => ready,
+        Err(stop) => return context.reject_or_wait(request.id, stop).is_done(),
+    };
+    let reply_start = context.reply.len();
+    let outcome = working_memory::track(handler(&mut context.node_call(ready, None))).await;
+    context.commit_node_call(ready, reply_start, outcome);
+    true
+}
+
+/// Runs an exclusive command if the worker barrier is available at once. Returns whether it is done.
+fn try_exclusive(batch: &mut Batch<'_>, request: &Request<'_>, handler: ExclusiveHandler) -> bool {
+    let node = &batch.worker.node;
+    let mut context = batch.context();
+    let is_done = node.barrier.try_run(|| {
+        let ready = match context.readmit(request) {
+            Ok(ready) => ready,
+            Err(stop) => return context.reject_or_wait(request.id, stop).is_done(),
+        };
+        let reply_start = context.reply.len();
+        let outcome = handler(&mut context.node_call(ready, None));
+        // A cluster change needs the sentinels, so it starts again on the async path.
+        if context.conn.cluster_change.take().is_some() {
+            context.reply.truncate(reply_start);
+            return false;
+        }
+        context.commit_node_call(ready, reply_start, outcome);
+        true
+    });
+    is_done.unwrap_or(false)
+}
+
+/// Runs a command inside the worker barrier. If it requests a cluster change, waits for the
+/// decision and retries on conflict. Returns whether it is done.
+async fn run_exclusive(
+    batch: &mut Batch<'_>,
+    request: &Request<'_>,
+    handler: ExclusiveHandler,
+) -> bool {
+    let node = &batch.worker.node;
+    let reply_start = batch.scratch.reply.len();
+    let retry = ConflictRetry::begin();
+    loop {
+        let mut context = batch.context();
+        // A pause and a role change also start inside the barrier, so the checks belong there.
+        let action = node.barrier.run(|| {
+            let ready = context.readmit(request)?;
+            let outcome = handler(&mut context.node_call(ready, None));
+            context.commit_node_call(ready, reply_start, outcome);
+            Ok(())
+        });
+        match script::or_busy(node, None, request.flags, action).await {
+            Ok(Ok(())) => {}
+            Ok(Err(stop)) => return batch.context().reject_or_wait(request.id, stop).is_done(),
+            Err(busy) => return batch.context().reject(request.id, busy).is_done(),
+        }
+        let Some(change) = batch.conn.cluster_change.take() else { return true };
+        let control =
+            node.cluster.control.get().expect("a cluster change requires the control plane");
+        let Err(refusal) = control.change_for(&batch.conn.client, *change).await else {
+            return true;
+        };
+        batch.scratch.reply.truncate(reply_start);
+        if !retry.should_retry(&refusal).await {
+            batch.context().reject(request.id, &refusal.text);
+            return true;
+        }
+    }
+}
 
 impl ExecutionContext<'_> {
-    /// Runs a node command if it can reply immediately; otherwise returns the condition to wait
-    /// for.
-    pub(super) fn node_command(
+    /// Checks a node command again after a wait.
+    fn readmit<'r>(&mut self, request: &'r Request<'r>) -> Result<Ready<'r>, Stop> {
+        let admitted = self.admit(Origin::Resumed, request)?;
+        self.check_locked(admitted, &mut Locked::new())
+    }
+
+    /// Runs a node command inside a transaction or script, which has locked what it needs.
+    pub(super) fn execute_nested_node_command<'r>(
         &mut self,
-        id: CommandId,
-        info: &CommandInfo,
+        ready: Ready<'r>,
         handler: Handler,
-        argv: Args<'_>,
-    ) -> Flow {
-        let accesses_data = info.flags.accesses_data();
-        let pause = &self.node.pause;
-        let paused = if accesses_data { pause.data_mode() } else { pause.client_mode() };
-        if let Some(wait) = Self::pause_wait(paused, info.flags) {
-            return Flow::Wait(wait);
-        }
-        let refusal = match info.flags.contains(Flags::WRITE) {
-            true => self.admission(info.flags),
-            false => self.admission.stale_refusal(info.flags),
+        locked: &mut Locked<'static>,
+    ) -> Completion<'r> {
+        let reply_start = self.reply.len();
+        let mut call = self.node_call(ready, Some(locked));
+        let outcome = match handler {
+            Handler::Immediate(run) | Handler::Exclusive(run) => run(&mut call),
+            Handler::Async(run) | Handler::ImmediateOrAsync(_, run) => poll_once(run(&mut call)),
+            Handler::Script(_) => unreachable!("script handlers are mapped to Exec::Script"),
         };
-        let allocates = info.flags.contains(Flags::PUBSUB.union(Flags::DENYOOM));
-        if allocates && self.admission.limits_memory && !self.make_room(true) {
-            return self.reject(id, OUT_OF_MEMORY);
+        if ready.request().flags.accesses_data() {
+            self.conn.depend_on_whole_log(self.admission.role);
         }
-        if let Some(refusal) = refusal {
-            return self.reject(id, refusal);
-        }
-        let may_wait = !matches!(handler, Handler::Immediate(_));
-        if accesses_data || (may_wait && !info.flags.contains(Flags::STALE)) {
-            self.conn.pin_role(self.admission.role);
-        }
-        match handler {
-            Handler::Immediate(run) => {
-                self.run_immediate(id, run, argv);
-                if self.conn.exec_requested {
-                    self.conn.exec_requested = false;
-                    return Flow::Wait(Wait::Exec);
-                }
-                Flow::Next
-            }
-            Handler::ImmediateOrAsync(run, _) => {
-                let start = self.reply.len();
-                self.effects.clear();
-                let Some(outcome) = run(&mut self.node_call(argv, None)) else {
-                    return Flow::Wait(Wait::Node(id));
-                };
-                self.finish_node_command(id, start, outcome, argv);
-                Flow::Next
-            }
-            Handler::Exclusive(_) | Handler::Async(_) | Handler::Script(_) => {
-                Flow::Wait(Wait::Node(id))
-            }
-        }
+        self.end_node_call(ready, reply_start, outcome)
     }
+}
 
-    /// Runs a synchronous node handler.
-    pub(crate) fn run_immediate(
-        &mut self,
-        id: CommandId,
-        run: fn(&mut NodeCall<'_>) -> CommandResult,
-        argv: Args<'_>,
-    ) {
-        let start = self.reply.len();
-        self.effects.clear();
-        let outcome = run(&mut self.node_call(argv, None));
-        if self.conn.exec_requested {
-            // `EXEC` replies later, once the transaction has run.
-            return;
-        }
-        self.finish_node_command(id, start, outcome, argv);
-    }
-
-    /// Builds the call context for a node handler.
-    pub(crate) fn node_call<'c>(
-        &'c mut self,
-        argv: Args<'c>,
-        locked: Option<&'c mut Locked<'static>>,
-    ) -> NodeCall<'c> {
-        self.limit_reply(true);
-        NodeCall {
-            argv,
-            conn: &mut *self.conn,
-            node: self.node,
-            worker: self.worker,
-            live: &self.admission.live,
-            log_thresholds: &self.admission.log_thresholds,
-            reply: &mut *self.reply,
-            effects: &mut *self.effects,
-            now: self.admission.now,
-            role: self.admission.role,
-            locked,
-        }
-    }
-
-    /// Propagates, audits and counts a node command.
-    pub(crate) fn finish_node_command(
-        &mut self,
-        id: CommandId,
-        start: usize,
-        outcome: CommandResult,
-        argv: Args<'_>,
-    ) {
-        self.propagate_and_audit(id, &outcome, argv);
-        self.finish_command(id, start, outcome, argv);
-        self.node.tracking.flush();
-    }
-
-    /// Propagates and audits a node command, inside or outside a transaction.
-    pub(crate) fn propagate_and_audit(
-        &mut self,
-        id: CommandId,
-        outcome: &CommandResult,
-        argv: Args<'_>,
-    ) {
-        if outcome.is_ok() && (self.effects.changes() > 0 || self.effects.rewritten().is_some()) {
-            self.propagate(None, argv, Vec::new());
-        }
-        self.audit(id, argv, outcome);
+/// Polls a handler once. With all slots locked it should not need to wait.
+fn poll_once(mut future: HandlerFuture<'_>) -> CommandResult {
+    match Pin::new(&mut future).poll(&mut Context::from_waker(Waker::noop())) {
+        Poll::Ready(outcome) => outcome,
+        Poll::Pending => Err(slotward_commands::CmdError::text(
+            "ERR This command would have to wait, which it cannot inside a transaction",
+        )),
     }
 }

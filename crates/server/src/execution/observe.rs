@@ -5,7 +5,7 @@ use slotward_config::Settings;
 use slotward_resp::Args;
 use slotward_types::slot_of;
 
-use crate::execution::execute::ExecutionContext;
+use crate::execution::context::ExecutionContext;
 use crate::platform::clock;
 use crate::services::clients::mark;
 use crate::services::observe::logs::{LogLimits, Sender};

@@ -6,8 +6,7 @@ use slotward_resp::{Args, Span};
 use slotward_types::Slot;
 use smallvec::SmallVec;
 
-use crate::execution::call::{CommandInfo, Exec};
-use crate::execution::script;
+use crate::execution::pipeline::Request;
 use crate::execution::worker::Scratch;
 use crate::node::Node;
 
@@ -28,7 +27,7 @@ pub(crate) struct PreparedCommand {
     pub(super) slots: Slots,
     /// Whether this command and the next of its group need the same single slot.
     pub(super) next_shares_slot: bool,
-    /// See [`CommandInfo::member_index`].
+    /// See [`CommandInfo::member_index`](super::call::CommandInfo::member_index).
     member_index: u16,
 }
 
@@ -89,14 +88,18 @@ impl PreparedCommand {
         }
     }
 
-    /// The command's details, if it runs a script.
-    pub(crate) fn as_script(
-        &self,
-        node: &Node,
-    ) -> Option<(CommandId, CommandInfo, script::ScriptInvocation)> {
-        let CommandLookup::Command(id) = self.lookup else { return None };
-        let info = *node.commands.info(id);
-        if let Exec::Script(invocation) = info.exec { Some((id, info, invocation)) } else { None }
+    /// The command as a request. `slots` are those of its whole group.
+    #[inline]
+    pub(crate) fn request<'r>(
+        &'r self,
+        node: &'r Node,
+        id: CommandId,
+        argv: Args<'r>,
+        slots: &'r [Slot],
+    ) -> Request<'r> {
+        let info = node.commands.info(id);
+        let key = self.key.map(|key| key.key(argv));
+        Request { id, info, flags: info.flags, argv, key, slots: slots_of(self, slots) }
     }
 
     /// The command's arguments.
@@ -250,6 +253,7 @@ fn prepare_many<'b>(
 }
 
 /// The slots of a prepared command, in ascending order.
+#[inline]
 pub(crate) fn slots_of<'a>(prepared: &'a PreparedCommand, slots: &'a [Slot]) -> &'a [Slot] {
     match &prepared.slots {
         Slots::None => &[],

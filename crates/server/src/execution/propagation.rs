@@ -5,8 +5,8 @@ use slotward_keyspace::{DbEvents, DbIndex};
 use slotward_resp::{Args, OwnedArgs};
 use slotward_types::{ReplOffset, Slot};
 
-use crate::execution::data_command::DataCall;
-use crate::execution::execute::ExecutionContext;
+use crate::execution::context::ExecutionContext;
+use crate::execution::pipeline::Request;
 use crate::execution::speculation::Notifications;
 
 impl ExecutionContext<'_> {
@@ -14,12 +14,12 @@ impl ExecutionContext<'_> {
     #[cold]
     pub(super) fn notify(
         &mut self,
-        data: &DataCall<'_>,
+        request: &Request<'_>,
         expired: &[Expiration],
         db_events: DbEvents,
     ) {
         let events = self.effects.events();
-        let is_read = data.flags.contains(Flags::READ);
+        let is_read = request.flags.contains(Flags::READ);
         match &mut self.conn.speculation {
             Some(speculation) => {
                 let expired = expired.to_vec();

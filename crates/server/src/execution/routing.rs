@@ -4,7 +4,7 @@ use slotward_commands::{CmdError, Flags};
 use slotward_topology::{ClusterDown, Route, SlotMap};
 use slotward_types::Slot;
 
-use crate::execution::execute::ExecutionContext;
+use crate::execution::context::ExecutionContext;
 use crate::platform::clock;
 
 /// The error for writes while the cluster is down but reads are allowed.

@@ -1,13 +1,14 @@
 //! Command completion: error replies, statistics and reply suppression.
 
-use slotward_commands::{CmdError, CommandId, CommandLookup};
+use slotward_commands::{CmdError, CommandId, CommandLookup, Flags};
 use slotward_resp::Protocol;
 use slotward_resp::{Args, ErrorCode};
 
-use crate::execution::call::CommandResult;
 use crate::execution::conn::ReplyMode;
-use crate::execution::execute::{ExecutionContext, Flow};
+use crate::execution::context::{ExecutionContext, Flow};
+use crate::execution::pipeline::{Check, Completion, Stop};
 use crate::execution::pubsub;
+use crate::execution::transaction;
 use crate::execution::writing::REPLY_FLUSH_BYTES;
 use crate::platform::clock::Ticks;
 use crate::services::clients::mark;
@@ -19,12 +20,27 @@ impl ExecutionContext<'_> {
         self.reply_error(&text)
     }
 
+    /// Replies to a client's command that the pipeline has stopped, or returns what it waits for.
     #[cold]
-    pub(crate) fn reject_container(&mut self, id: CommandId, argv: Args<'_>) -> Flow {
-        if argv.len() < 2 {
-            return self.reject(id, &self.node.commands.registry().arity_error(id).to_string());
+    pub(crate) fn reject_or_wait(&mut self, id: CommandId, stop: Stop) -> Flow {
+        match stop {
+            // These may concern the queued commands, which must not stay queued.
+            Stop::Reject(Check::Busy | Check::Values, text) => self.reject_or_abort(id, &text),
+            Stop::Reject(_, text) => self.reject(id, &text),
+            Stop::Wait(wait) => Flow::Wait(wait),
+            Stop::Readmit => Flow::Outdated,
         }
-        self.reject_unknown(CommandLookup::UnknownSubcommand(id), argv)
+    }
+
+    /// Rejects a command. If that is `EXEC`, its transaction is discarded.
+    #[cold]
+    pub(super) fn reject_or_abort(&mut self, id: CommandId, text: &str) -> Flow {
+        let flags = self.node.commands.info(id).flags;
+        if !flags.contains(Flags::RUNS_QUEUE) || self.conn.transaction.is_none() {
+            return self.reject(id, text);
+        }
+        self.conn.end_transaction();
+        self.reject(id, &transaction::execabort_error(text))
     }
 
     /// Rejects a known command without executing it.
@@ -88,13 +104,8 @@ impl ExecutionContext<'_> {
 
     /// Completes a command: writes any error reply and updates the statistics.
     #[inline]
-    pub(crate) fn finish_command(
-        &mut self,
-        id: CommandId,
-        start: usize,
-        outcome: CommandResult,
-        argv: Args<'_>,
-    ) {
+    pub(crate) fn finish_command(&mut self, completion: Completion<'_>) {
+        let Completion { id, argv, reply_start: start, outcome } = completion;
         let outcome = self.check_reply_limit(outcome);
         let has_failed = outcome.is_err();
         if let Err(error) = outcome {

@@ -11,13 +11,13 @@
 
 use std::sync::atomic::Ordering;
 
-use slotward_commands::{CommandId, Event, Expiration};
+use slotward_commands::{Event, Expiration};
 use slotward_keyspace::{DbEvents, Locked};
-use slotward_resp::Args;
 
-use crate::execution::call::{CommandInfo, Exec};
-use crate::execution::execute::ExecutionContext;
+use crate::execution::call::Exec;
+use crate::execution::context::ExecutionContext;
 use crate::execution::locking::ExclusiveGuard;
+use crate::execution::pipeline::Request;
 
 /// Changing more keys twice would cost more than running in parallel gains.
 const KEYS_MAX: usize = 64;
@@ -75,17 +75,16 @@ impl ExecutionContext<'_> {
     #[inline]
     pub(super) fn prepare_command(
         &mut self,
-        (id, info): (CommandId, &CommandInfo),
-        argv: Args<'_>,
+        request: &Request<'_>,
         locked: &mut Locked<'static>,
     ) -> bool {
-        let can_undo = self.prepare_undo((id, info), argv, locked);
+        let can_undo = self.prepare_undo(request, locked);
         let (Some(speculation), Some(log)) = (&self.conn.speculation, &self.conn.undo) else {
             return true;
         };
-        if !matches!(info.exec, Exec::Data(_)) {
+        if !matches!(request.info.exec, Exec::Data(_)) {
             // Other commands, such as `PUBLISH`, must not run twice.
-            let name = self.node.commands.registry().full_name(id);
+            let name = self.node.commands.registry().full_name(request.id);
             return matches!(name, "time" | "ping" | "echo" | "select");
         }
         can_undo

@@ -4,26 +4,32 @@ use std::sync::atomic::{Ordering, fence};
 
 use slotward_types::slot_of;
 
-use crate::execution::data_command::DataCall;
-use crate::execution::execute::ExecutionContext;
+use crate::execution::context::ExecutionContext;
+use crate::execution::pipeline::Request;
 use crate::services::clients::mark;
 
 impl ExecutionContext<'_> {
     /// Adds the keys read by a command to the tracking table. Their slots must be locked.
     #[cold]
-    pub(crate) fn track_read(&mut self, data: &DataCall<'_>) {
+    pub(crate) fn track_read(&mut self, request: &Request<'_>) {
         let Some(tracked) = &self.conn.tracking else { return };
         let client = &self.conn.client;
         if !tracked.tracks_reads() || client.has_flag(mark::BROADCAST) {
             return;
         }
         let mut indexes = Vec::new();
-        if self.node.commands.registry().key_indexes(data.id, data.argv, &mut indexes).is_err() {
+        if self
+            .node
+            .commands
+            .registry()
+            .key_indexes(request.id, request.argv, &mut indexes)
+            .is_err()
+        {
             return;
         }
         let tracking = &self.node.tracking;
         for index in indexes {
-            let key = &data.argv[index];
+            let key = &request.argv[index];
             let slot = slot_of(key);
             tracking.track_key(slot, key, client);
             fence(Ordering::SeqCst);

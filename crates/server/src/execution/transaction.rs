@@ -10,26 +10,21 @@ use slotward_keyspace::{Db, DbIndex, Locked, Watch};
 use slotward_resp::{Args, OwnedArgs, Span};
 use slotward_types::Slot;
 
-use crate::execution::admission::Admission;
 use crate::execution::admission::READ_ONLY;
 use crate::execution::batch::Batch;
-use crate::execution::call::{CommandInfo, CommandResult, Exec, Handler};
-use crate::execution::conn::{CloseReason, ReplyMode};
-use crate::execution::data_command::DataCall;
-use crate::execution::execute::Wait;
-use crate::execution::execute::{ExecutionContext, Flow};
-use crate::execution::loans;
+use crate::execution::call::{CommandInfo, Exec, Handler};
+use crate::execution::conn::CloseReason;
+use crate::execution::context::{ExecutionContext, Flow, Wait};
 use crate::execution::locking;
-use crate::execution::parked;
 use crate::execution::pending_effects::PendingEffects;
-use crate::execution::prepare::{PreparedCommand, slots_of};
+use crate::execution::pipeline::{Admitted, Check, Origin, Ready, Request, Stop};
 use crate::execution::script;
+use crate::execution::snapshot_refs;
 use crate::execution::undo::limit_error;
 use crate::execution::watched::{Presence, WatchedKeys};
 use crate::node::Node;
 use crate::platform::clock::{self, Ticks};
 use crate::services::clients::mark;
-use crate::services::pause::Paused;
 
 /// The commands queued since `MULTI`.
 #[derive(Debug, Default)]
@@ -96,10 +91,18 @@ struct LockRequirements {
     has_exclusive_module: bool,
     /// Whether only cluster commands are queued (`redis-cli --cluster fix`).
     only_cluster: bool,
-    /// The union of the commands' flags, for admission.
+    /// The union of the commands' flags, for admission. `STALE` is set only if all have it.
     flags: Flags,
-    /// Flags shared by all commands.
-    common_flags: Flags,
+}
+
+/// A transaction that is about to run.
+#[derive(Clone, Copy)]
+struct Plan<'p> {
+    transaction: &'p Transaction,
+    watched: &'p WatchedKeys,
+    needs: &'p LockRequirements,
+    /// The whole transaction, as the pipeline sees it.
+    request: &'p Request<'p>,
 }
 
 /// The outcome of locking a transaction's slots and running it.
@@ -107,8 +110,10 @@ struct LockRequirements {
 enum Attempt {
     /// It has run, or was refused.
     Done,
-    /// Nothing has run: a pause has started, or it now needs more locks.
+    /// Nothing has run: the node's state has changed, or it now needs more locks.
     Retry,
+    /// Nothing has run: a pause is in effect. The flag is that of [`Wait::Pause`].
+    Paused(bool),
     /// Nothing has run: it needs offloaded values, or earlier replies must be sent first.
     AdmitAgain,
 }
@@ -121,7 +126,7 @@ pub(crate) async fn exec(batch: &mut Batch<'_>) -> Result<bool, CloseReason> {
     let start = batch.scratch.reply.len();
     let transaction = batch.conn.transaction.take().unwrap_or_default();
     let watched = std::mem::take(&mut batch.conn.watched);
-    if exec_queued(batch, &transaction, &watched).await? == Attempt::AdmitAgain {
+    if exec_queued(batch, id, &transaction, &watched).await? == Attempt::AdmitAgain {
         batch.conn.transaction = Some(transaction);
         batch.conn.watched = watched;
         return Ok(false);
@@ -136,16 +141,20 @@ pub(crate) async fn exec(batch: &mut Batch<'_>) -> Result<bool, CloseReason> {
         batch.refresh_admission()?;
     }
     let has_failed = batch.scratch.reply.as_bytes().get(start) == Some(&b'-');
-    let argv = Args::new(b"EXEC", &[Span { start: 0, len: 4 }]);
     let mut context = batch.context();
     *context.last_tick = started_at;
-    context.record_stats(id, start, has_failed, argv);
+    context.record_stats(id, start, has_failed, exec_argv());
     context.suppress_reply(start);
     Ok(true)
 }
 
+fn exec_argv() -> Args<'static> {
+    Args::new(b"EXEC", &[Span { start: 0, len: 4 }])
+}
+
 async fn exec_queued(
     batch: &mut Batch<'_>,
+    exec_id: CommandId,
     transaction: &Transaction,
     watched: &WatchedKeys,
 ) -> Result<Attempt, CloseReason> {
@@ -153,81 +162,92 @@ async fn exec_queued(
         reply_error(batch, ABORTED);
         return Ok(Attempt::Done);
     }
-    let node = &batch.worker.node;
+    let worker = batch.worker;
+    let node = &worker.node;
     if node.keyspace.has_snapshots() {
-        loans::wait_for_all(batch.worker, batch.conn.db, transaction.commands()).await;
+        snapshot_refs::wait_for_all(worker, batch.conn.db, transaction.commands()).await;
     }
-    loop {
+    while !batch.conn.client.is_killed() {
         let needs = lock_requirements(node, transaction, watched);
-        let writes =
-            needs.flags.contains(Flags::WRITE) || needs.flags.contains(Flags::MAY_REPLICATE);
-        if node.pause.blocks(writes) {
-            // A handover waits for these replies, so they must not wait for the end of its pause.
-            // After an abandoned attempt, the transaction cannot be admitted again.
-            if batch.conn.pending_replies.is_some() && batch.conn.client.has_flag(mark::MULTI) {
-                return Ok(Attempt::AdmitAgain);
+        let exec = Request::new(node, exec_id, exec_argv());
+        let request = Request { flags: needs.flags, slots: &needs.key_slots, ..exec };
+        let admitted = {
+            // Eviction locks slots, which is allowed only inside the barrier.
+            let _barrier_guard = batch.admission.limits_memory.then(|| worker.participant.enter());
+            batch.context().admit(Origin::Exec, &request)
+        };
+        let attempt = match admitted {
+            Ok(admitted) => {
+                let plan =
+                    Plan { transaction, watched, needs: &needs, request: admitted.request() };
+                try_exec(batch, plan).await?
             }
-            batch.conn.client.set_flag(mark::BLOCKED, true);
-            node.pause.wait(writes).await;
-            batch.conn.client.set_flag(mark::BLOCKED, false);
-            batch.refresh_admission()?;
-        }
-        // Any refusal that is not about memory is left to `begin`, which can redirect instead.
-        if batch.admission.limits_memory
-            && needs.flags.contains(Flags::WRITE)
-            && batch.admission.refusal(needs.flags).is_none()
-        {
-            let worker = batch.worker;
-            let _barrier_guard = worker.participant.enter();
-            if let Some(text) = batch.context().admission(needs.flags) {
-                batch.conn.end_transaction();
-                if batch.context().retry_through_proxy(text).is_none() {
-                    reply_error(batch, &execabort_error(text));
+            Err(stop) => stop_transaction(batch, stop),
+        };
+        match attempt {
+            Attempt::Done | Attempt::AdmitAgain => return Ok(attempt),
+            Attempt::Retry => {}
+            Attempt::Paused(writes) => {
+                // A handover waits for these replies, so they must not wait for the end of its pause.
+                // After an abandoned attempt, the transaction cannot be admitted again.
+                if batch.conn.pending_replies.is_some() && batch.conn.client.has_flag(mark::MULTI) {
+                    return Ok(Attempt::AdmitAgain);
                 }
-                return Ok(Attempt::Done);
+                batch.conn.client.set_flag(mark::BLOCKED, true);
+                node.pause.wait(writes).await;
+                batch.conn.client.set_flag(mark::BLOCKED, false);
             }
         }
-        let attempt = try_exec(batch, transaction, watched, &needs, writes).await?;
-        if attempt != Attempt::Retry {
-            return Ok(attempt);
-        }
+        batch.refresh_admission()?;
     }
+    Ok(Attempt::Done)
+}
+
+/// Refuses a transaction that the pipeline has stopped, or returns why it must start again.
+fn stop_transaction(batch: &mut Batch<'_>, stop: Stop) -> Attempt {
+    let (check, text) = match stop {
+        Stop::Reject(check, text) => (check, text),
+        Stop::Wait(Wait::Pause(writes)) => return Attempt::Paused(writes),
+        Stop::Wait(_) => return Attempt::AdmitAgain,
+        Stop::Readmit => return Attempt::Retry,
+    };
+    batch.conn.end_transaction();
+    let mut context = batch.context();
+    let is_answered = (text == READ_ONLY && context.redirect_writer())
+        || context.retry_through_proxy(&text).is_some();
+    match check {
+        _ if is_answered => {}
+        // Cluster clients follow a redirect only in its plain form.
+        Check::Routing => reply_error(batch, &text),
+        _ => reply_error(batch, &execabort_error(&text)),
+    }
+    Attempt::Done
 }
 
 /// Locks and runs the transaction.
-async fn try_exec(
-    batch: &mut Batch<'_>,
-    transaction: &Transaction,
-    watched: &WatchedKeys,
-    needs: &LockRequirements,
-    writes: bool,
-) -> Result<Attempt, CloseReason> {
-    let node = &batch.worker.node;
-    if needs.only_cluster && transaction.len() > 0 {
-        return exec_cluster_only(batch, transaction).await;
+async fn try_exec(batch: &mut Batch<'_>, plan: Plan<'_>) -> Result<Attempt, CloseReason> {
+    let worker = batch.worker;
+    let node = &worker.node;
+    let needs = plan.needs;
+    if needs.only_cluster && plan.transaction.len() > 0 {
+        return exec_cluster_only(batch, plan.transaction).await;
     }
     if needs.may_suspend {
-        return suspendable::try_exec(batch, transaction, watched, needs, writes).await;
+        return suspendable::try_exec(batch, plan).await;
     }
     if needs.whole_keyspace {
         let all_slots: Vec<Slot> = Slot::all().collect();
         batch.refresh_admission()?;
-        let attempt = node
-            .barrier
-            .run_when(|| {
-                if node.pause.blocks(writes) {
-                    return Some(Attempt::Retry);
-                }
-                let mut locked = locking::try_lock_in_action(node, &all_slots)?;
-                // Slow commands may have delayed the action.
-                batch.admission.now = clock::unix_now();
-                Some(run(batch, transaction, watched, needs, &mut locked))
-            })
-            .await;
+        let action = || {
+            let mut locked = locking::try_lock_in_action(node, &all_slots)?;
+            // Slow commands may have delayed the action.
+            batch.admission.now = clock::unix_now();
+            Some(run(batch, plan, &mut locked))
+        };
+        let attempt = node.barrier.run_when(action).await;
         batch.refresh_admission()?;
         return Ok(attempt);
     }
-    let worker = batch.worker;
     let locks = locking::lock(worker, &needs.slots);
     let locks = script::or_busy(node, Some(&needs.slots), Flags::NONE, locks).await;
     let (_barrier_guard, mut locked) = match locks {
@@ -238,11 +258,10 @@ async fn try_exec(
         }
     };
     batch.refresh_admission()?;
-    // A pause starts in a barrier action, so none can start after this check.
-    if node.pause.blocks(writes) || follows_cross_slot_rules(node, needs.flags) {
+    if follows_cross_slot_rules(node, needs.flags) {
         return Ok(Attempt::Retry);
     }
-    Ok(run(batch, transaction, watched, needs, &mut locked))
+    Ok(run(batch, plan, &mut locked))
 }
 
 /// Runs a transaction of cluster commands without locks. Each may wait for the sentinels, as it
@@ -254,23 +273,20 @@ async fn exec_cluster_only(
     let node = &batch.worker.node;
     batch.refresh_admission()?;
     batch.scratch.reply.array(transaction.len());
-    for (id, args) in &transaction.queue {
-        let argv = args.as_args();
+    for (id, argv) in transaction.commands() {
+        let request = Request::new(node, id, argv);
         let mut context = batch.context();
-        if context.reject_queued_if_denied(*id, argv) {
-            continue;
-        }
-        let Exec::Node(Handler::Async(run) | Handler::ImmediateOrAsync(_, run)) =
-            node.commands.info(*id).exec
+        let Some(admitted) = context.admit_queued(&request) else { continue };
+        let Exec::Node(Handler::Async(run) | Handler::ImmediateOrAsync(_, run)) = request.info.exec
         else {
-            context.run_queued(*id, argv, &mut Locked::new());
+            context.run_queued(admitted, &mut Locked::new());
             continue;
         };
-        let start = context.reply.len();
-        context.effects.clear();
-        let outcome = run(&mut context.node_call(argv, None)).await;
-        context.propagate_and_audit(*id, &outcome, argv);
-        context.finish_queued(*id, start, outcome, argv);
+        let Some(ready) = context.check_queued(admitted, &mut Locked::new()) else { continue };
+        let reply_start = context.reply.len();
+        let outcome = run(&mut context.node_call(ready, None)).await;
+        let completion = context.end_node_call(ready, reply_start, outcome);
+        context.complete_nested(completion);
     }
     batch.refresh_admission()?;
     Ok(Attempt::Done)
@@ -309,9 +325,9 @@ fn lock_requirements(
         has_exclusive_module: false,
         only_cluster: watched.is_empty(),
         flags: Flags::NONE,
-        common_flags: Flags::STALE,
     };
     let is_cluster = node.is_cluster();
+    let mut allows_stale = true;
     let mut indexes = Vec::new();
     for (id, args) in &transaction.queue {
         let argv = args.as_args();
@@ -337,11 +353,13 @@ fn lock_requirements(
         needs.may_discover_keys |=
             registry.may_need_more_slots(*id) || flags.contains(Flags::FOLLOWS_COMPACTION_RULES);
         needs.flags = needs.flags.union(flags);
-        if !flags.contains(Flags::STALE) {
-            needs.common_flags = Flags::NONE;
-        }
+        allows_stale &= flags.contains(Flags::STALE);
         needs.whole_keyspace |= info.exec.needs_whole_keyspace();
         needs.only_cluster = needs.only_cluster && registry.command(*id).group == Group::Cluster;
+    }
+    needs.flags = needs.flags.without(Flags::LOADING.union(Flags::STALE));
+    if allows_stale {
+        needs.flags = needs.flags.union(Flags::STALE);
     }
     let watched = watched.iter().map(Watch::slot);
     needs.slots = needs.key_slots.iter().copied().chain(watched).collect();
@@ -353,37 +371,28 @@ fn lock_requirements(
 }
 
 /// Runs a transaction whose slots are all held.
-fn run(
-    batch: &mut Batch<'_>,
-    transaction: &Transaction,
-    watched: &WatchedKeys,
-    needs: &LockRequirements,
-    locked: &mut Locked<'static>,
-) -> Attempt {
-    if batch.context().lacks_values(transaction, locked) {
-        return Attempt::AdmitAgain;
-    }
-    if may_exceed_memory(batch, transaction) {
+fn run(batch: &mut Batch<'_>, plan: Plan<'_>, locked: &mut Locked<'static>) -> Attempt {
+    let node = &batch.worker.node;
+    let ready = match check(batch, plan, locked) {
+        Ok(ready) => ready,
+        Err(attempt) => return attempt,
+    };
+    if may_exceed_memory(batch, plan.transaction) {
         batch.context().begin_undo();
     }
-    if !begin(batch, transaction, watched, needs, locked) {
-        batch.context().end_undo();
-        return Attempt::Done;
-    }
-    for (id, argv) in transaction.commands() {
+    begin(batch, ready, plan.transaction);
+    for (id, argv) in plan.transaction.commands() {
+        let request = Request::new(node, id, argv);
         let mut context = batch.context();
-        if context.reject_queued_if_denied(id, argv) {
-            continue;
-        }
+        let Some(admitted) = context.admit_queued(&request) else { continue };
         if context.conn.undo.is_none() {
-            context.run_queued(id, argv, locked);
+            context.run_queued(admitted, locked);
             continue;
         }
         let start = context.reply.len();
-        let info = *context.node.commands.info(id);
-        context.prepare_undo((id, &info), argv, locked);
-        context.run_queued(id, argv, locked);
-        if abort_after_failure(batch, (&info, start), locked) {
+        context.prepare_undo(&request, locked);
+        context.run_queued(admitted, locked);
+        if abort_after_failure(batch, request.info, start, locked) {
             return Attempt::Done;
         }
     }
@@ -409,7 +418,8 @@ fn may_exceed_memory(batch: &Batch<'_>, transaction: &Transaction) -> bool {
 /// command and the start of its reply. Returns whether the transaction has ended.
 fn abort_after_failure(
     batch: &mut Batch<'_>,
-    (info, start): (&CommandInfo, usize),
+    info: &CommandInfo,
+    start: usize,
     locked: &mut Locked<'static>,
 ) -> bool {
     let mut context = batch.context();
@@ -426,85 +436,48 @@ fn abort_after_failure(
     true
 }
 
-/// Checks that the transaction may run, and writes the reply header. Returns `false` if it may not.
-fn begin(
+/// Checks a transaction under its locks. Unless it must start again, this ends the client's `MULTI`.
+///
+/// # Errors
+/// If it does not run now. With [`Attempt::Done`], it has its reply.
+fn check<'p>(
     batch: &mut Batch<'_>,
-    transaction: &Transaction,
-    watched: &WatchedKeys,
-    needs: &LockRequirements,
+    plan: Plan<'p>,
     locked: &mut Locked<'static>,
-) -> bool {
-    batch.conn.end_transaction();
-    if batch.conn.client.is_killed() {
-        return false;
-    }
-    if batch.admission.is_outdated(&batch.worker.node) {
-        // The role changed or a pause ended while waiting for the slots. Replies from the old role
-        // must not be sent in the new one.
-        let role = batch.admission.role;
-        if role.is_managed() && batch.worker.node.role.load() != role {
-            batch.conn.client.kill();
-            return false;
-        }
-        batch.admission = Admission::new(&batch.worker.node);
-        batch.apply_conn_options();
-    }
-    let has_changed = has_watched_changed(batch, watched, locked);
+) -> Result<Ready<'p>, Attempt> {
     let mut context = batch.context();
-    if has_changed {
-        context.reply.null_array();
-        return false;
+    let verdict = context
+        .admit(Origin::Transaction(plan.transaction), plan.request)
+        .and_then(|admitted| context.check_locked(admitted, locked));
+    match verdict {
+        // Looking at the watched keys may expire them, which needs a current admission.
+        Err(Stop::Reject(..)) if context.is_outdated() => return Err(Attempt::Retry),
+        Err(stop @ (Stop::Wait(_) | Stop::Readmit)) => return Err(stop_transaction(batch, stop)),
+        _ => batch.conn.end_transaction(),
     }
-    let is_write = needs.flags.contains(Flags::WRITE);
-    let touches_data = is_write || needs.flags.contains(Flags::READ);
-    let refusal = match touches_data {
-        true => context.admission.refusal(needs.flags),
-        false => context.admission.stale_refusal(needs.common_flags),
-    };
-    let queue = transaction.commands();
-    let flags = if is_write { Flags::WRITE } else { Flags::READ };
-    // On a node that has become a replica since the commands were queued, a redirect comes first.
-    let is_routed = refusal.is_none() || !context.admission.role.is_master();
-    let routed =
-        is_routed.then(|| context.route_transaction(queue, &needs.key_slots, flags, locked));
-    let redirect = routed.and_then(Result::err).map(|error| error.to_string());
-    let refusal = refusal.filter(|_| redirect.is_none());
-    let error_text = redirect.or_else(|| refusal.map(execabort_error));
-    if refusal == Some(READ_ONLY) && context.redirect_writer() {
-        return false;
+    // This comes before a redirect: on another node, the transaction would run without its watches.
+    if has_watched_changed(batch, plan.watched, locked) {
+        batch.scratch.reply.null_array();
+        return Err(Attempt::Done);
     }
-    if let Some(text) = error_text {
-        if context.retry_through_proxy(refusal.unwrap_or(&text)).is_none() {
-            context.worker.stats.on_error(&text);
-            context.reply.error(&text);
-        }
-        return false;
-    }
-    context.reply.array(transaction.len());
-    context.conn.pending_effects = Some(PendingEffects::default());
-    true
+    verdict.map_err(|stop| stop_transaction(batch, stop))
 }
 
-/// Appends the transaction's effects and serves blocked clients.
+/// Writes the reply header, and starts to collect the effects.
+fn begin(batch: &mut Batch<'_>, _checked: Ready<'_>, transaction: &Transaction) {
+    batch.scratch.reply.array(transaction.len());
+    batch.conn.pending_effects = Some(PendingEffects::default());
+}
+
+/// Commits the transaction.
 fn end(batch: &mut Batch<'_>, locked: &mut Locked<'static>) {
+    if batch.worker.node.keyspace.has_ready() {
+        // The transaction may have been slow, and blocked clients must not get expired data.
+        batch.admission.now = clock::unix_now();
+    }
     let mut context = batch.context();
     context.end_undo();
-    let propagated = context.conn.pending_effects.take().expect("set when the transaction started");
-    if !propagated.is_empty() {
-        let commands = propagated.as_commands();
-        let mut slots = locked.slots();
-        let slot = slots.next().filter(|_| slots.next().is_none());
-        context.node.replication.append_timestamp(context.admission.now);
-        context.conn.last_write = context.node.replication.append(slot, &commands);
-    }
-    context.node.tracking.flush();
-    if context.node.keyspace.has_ready() {
-        // Refresh the time, since the transaction may have been slow.
-        batch.admission.now = clock::unix_now();
-        if let Err(contended) = batch.context().serve_blocked(locked) {
-            batch.conn.unserved_slots.extend(contended.ready);
-        }
-    }
+    context.commit(None, locked);
 }
 
 /// Whether a watched key has changed or expired.
@@ -539,39 +512,16 @@ fn has_watched_changed(
 
 impl ExecutionContext<'_> {
     /// Checks a command and queues it in the transaction.
-    pub(crate) fn enqueue(
-        &mut self,
-        id: CommandId,
-        info: &CommandInfo,
-        prepared: &PreparedCommand,
-        argv: Args<'_>,
-        slots: &[Slot],
-    ) -> Flow {
-        if matches!(info.exec, Exec::Container) {
-            return self.reject_container(id, argv);
-        }
-        if info.flags.contains(Flags::NO_MULTI) {
-            let text = "ERR Command not allowed inside a transaction";
-            return self.reject(id, text);
-        }
-        let is_data = matches!(info.exec, Exec::Data(_) | Exec::Module(_));
-        if let Err(error) = self.route_queued(id, argv, info.flags, slots_of(prepared, slots)) {
-            return self.reject(id, &error.to_string());
-        }
-        let flags = match info.exec {
-            Exec::Script(invocation) => script::flags_of(self.node, invocation, argv, info.flags),
-            _ => info.flags,
-        };
-        if (is_data || flags.contains(Flags::WRITE))
-            && let Some(refusal) = self.admission(flags)
+    #[inline(never)]
+    pub(crate) fn enqueue(&mut self, request: &Request<'_>) -> Result<Flow, Stop> {
+        let mut request = *request;
+        if let Exec::Script(invocation) = request.info.exec
+            && request.info.arity.accepts(request.argv.len())
         {
-            // A handover is in progress: wait until the new master is known.
-            if self.node.pause.hold_mode() != Paused::Nothing {
-                return Flow::Wait(Wait::Pause(true));
-            }
-            return self.reject(id, refusal);
+            request.flags = script::flags_of(self.node, invocation, request.argv, request.flags);
         }
-        self.queue_command(id, argv)
+        self.admit(Origin::Enqueue, &request)?;
+        Ok(self.queue_command(request.id, request.argv))
     }
 
     /// Queues a command that has passed all checks.
@@ -589,70 +539,55 @@ impl ExecutionContext<'_> {
         Flow::Next
     }
 
-    /// Runs one queued command of a transaction whose slots are all held.
-    pub(crate) fn run_queued(
-        &mut self,
-        id: CommandId,
-        argv: Args<'_>,
-        locked: &mut Locked<'static>,
-    ) {
-        let info = *self.node.commands.info(id);
-        let start = self.reply.len();
-        let outcome = match info.exec {
-            Exec::Data(run) => {
-                let actor = self.conn.client.id;
-                let data =
-                    DataCall { id, flags: info.flags, run, argv, key: None, slot: None, actor };
-                self.check_atomic_budget(info.flags)
-                    .and_then(|()| self.call_and_propagate(&data, locked))
-            }
-            Exec::Node(handler) => self.call_queued_node(id, handler, argv, locked),
-            Exec::Script(_) | Exec::Module(_) | Exec::Container => {
-                unreachable!("scripts and modules may suspend; containers are not queued")
-            }
-        };
-        // The command will be repeated once it has those slots.
-        if info.locks_on_demand && self.effects.needs_more_slots() {
-            return;
-        }
-        self.finish_queued(id, start, outcome, argv);
+    /// Admits a command of the running transaction. If that fails, its error is in the reply.
+    fn admit_queued<'r>(&mut self, request: &'r Request<'r>) -> Option<Admitted<'r>> {
+        self.admit(Origin::Queued, request)
+            .map_err(|stop| self.reject_queued(request.id, stop))
+            .ok()
     }
 
-    fn call_queued_node(
+    /// Like [`ExecutionContext::admit_queued`], for the second step.
+    fn check_queued<'r>(
         &mut self,
-        id: CommandId,
-        handler: Handler,
-        argv: Args<'_>,
+        admitted: Admitted<'r>,
         locked: &mut Locked<'static>,
-    ) -> CommandResult {
+    ) -> Option<Ready<'r>> {
+        let id = admitted.request().id;
+        self.check_locked(admitted, locked).map_err(|stop| self.reject_queued(id, stop)).ok()
+    }
+
+    #[cold]
+    fn reject_queued(&mut self, id: CommandId, stop: Stop) {
+        let text = stop.into_nested_error();
+        self.worker.stats.command(id.index()).rejected.add(1);
+        self.worker.stats.on_error(&text);
+        self.reply.error(&text);
+    }
+
+    /// Runs a queued data or node command whose slots are all held.
+    fn run_queued(&mut self, admitted: Admitted<'_>, locked: &mut Locked<'static>) {
         self.effects.clear();
-        let mut call = self.node_call(argv, Some(locked));
-        let outcome = match handler {
-            Handler::Immediate(run) | Handler::Exclusive(run) => run(&mut call),
-            Handler::Async(run) | Handler::ImmediateOrAsync(_, run) => {
-                parked::poll_once(run(&mut call))
-            }
-            Handler::Script(_) => unreachable!("script handlers are mapped to Exec::Script"),
-        };
-        if self.node.commands.info(id).flags.accesses_data() {
-            self.conn.depend_on_whole_log(self.admission.role);
+        if let Some(ready) = self.check_queued(admitted, locked) {
+            self.run_nested(ready, locked);
         }
-        self.propagate_and_audit(id, &outcome, argv);
-        outcome
     }
 
-    /// Like [`ExecutionContext::finish_command`], but never suppresses the reply, which is part of
-    /// `EXEC`'s.
-    fn finish_queued(
-        &mut self,
-        id: CommandId,
-        start: usize,
-        outcome: CommandResult,
-        argv: Args<'_>,
-    ) {
-        let reply_mode = std::mem::replace(&mut self.conn.reply_mode, ReplyMode::On);
-        self.finish_command(id, start, outcome, argv);
-        self.conn.reply_mode = reply_mode;
+    /// Runs a data or node command of a transaction or script. If the effects then ask for more
+    /// slots, the command has changed nothing, and the caller repeats it with those.
+    #[inline]
+    pub(super) fn run_nested(&mut self, ready: Ready<'_>, locked: &mut Locked<'static>) {
+        let completion = match ready.request().info.exec {
+            Exec::Data(_) => self.execute(ready, locked),
+            Exec::Node(handler) => self.execute_nested_node_command(ready, handler, locked),
+            Exec::Script(_) | Exec::Module(_) | Exec::Container => {
+                unreachable!("scripts and modules may suspend; containers are not admitted")
+            }
+        };
+        if self.effects.needs_more_slots() {
+            self.reply.truncate(completion.reply_start);
+        } else {
+            self.complete_nested(completion);
+        }
     }
 }
 

@@ -9,15 +9,16 @@
 
 use hashbrown::HashTable;
 use slotward_allocator::thread_allocated_bytes;
-use slotward_commands::{CommandId, Flags, KeyShape};
+use slotward_commands::{Flags, KeyShape};
 use slotward_keyspace::{Db, DbIndex, ExpiryPolicy, Locked, SavedKey};
-use slotward_resp::{Args, ErrorCode};
+use slotward_resp::ErrorCode;
 use smallvec::SmallVec;
 
 use crate::execution::admission::OUT_OF_MEMORY;
-use crate::execution::call::{CommandInfo, Exec};
-use crate::execution::execute::ExecutionContext;
+use crate::execution::call::Exec;
+use crate::execution::context::ExecutionContext;
 use crate::execution::pending_effects::PendingEffects;
+use crate::execution::pipeline::Request;
 
 /// Copying a larger value would cost more than most commands that change it.
 const VALUE_BYTES_MAX: usize = 4 << 10;
@@ -120,10 +121,10 @@ impl ExecutionContext<'_> {
     /// complete afterwards.
     pub(super) fn prepare_undo(
         &mut self,
-        (id, info): (CommandId, &CommandInfo),
-        argv: Args<'_>,
+        request: &Request<'_>,
         locked: &mut Locked<'static>,
     ) -> bool {
+        let Request { id, info, argv, .. } = *request;
         let can_undo = self.can_undo();
         let effect_count = self.effect_count();
         let Some(log) = self.conn.undo.as_deref_mut() else { return false };

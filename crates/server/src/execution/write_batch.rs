@@ -14,7 +14,7 @@ use slotward_resp::Args;
 use slotward_types::{ReplOffset, Slot};
 use smallvec::SmallVec;
 
-use crate::execution::execute::ExecutionContext;
+use crate::execution::context::ExecutionContext;
 use crate::execution::prepare::{PREFETCH_GROUP, PreparedCommand};
 use crate::node::Node;
 

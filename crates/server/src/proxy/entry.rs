@@ -17,7 +17,8 @@ use crate::execution::admission::READ_ONLY;
 use crate::execution::blocking;
 use crate::execution::call::{CommandInfo, Exec};
 use crate::execution::conn::ReplyMode;
-use crate::execution::execute::{ExecutionContext, Flow, Wait};
+use crate::execution::context::{ExecutionContext, Flow, Wait};
+use crate::execution::pipeline::{self, Origin};
 use crate::execution::script;
 use crate::services::pause::Paused;
 use crate::services::proxy::Endpoint;
@@ -103,21 +104,12 @@ impl ExecutionContext<'_> {
                 Flow::Wait(Wait::Forward)
             });
         }
-        if self.conn.needs_acl_check(id, argv) && self.reject_if_denied(id, info.flags, argv) {
-            return Some(Flow::Next);
-        }
-        if self.conn.receives_pushes
-            && self.conn.is_in_subscriber_mode()
-            && !info.flags.contains(Flags::WHILE_SUBSCRIBED)
-        {
-            return None;
+        self.conn.last_command = id.0;
+        if let Err(stop) = self.admit(Origin::Forwarded, &self.for_admission(&request)) {
+            return Some(self.reject_or_wait(id, stop));
         }
         if let Some(error) = self.proxy_error(&request) {
             return Some(self.reject(id, &error));
-        }
-        self.conn.last_command = id.0;
-        if let Some(wait) = self.client_pause_wait(&request) {
-            return Some(Flow::Wait(wait));
         }
         if self.conn.transaction.is_some() {
             return self.intercept_in_transaction(&request);
@@ -134,7 +126,7 @@ impl ExecutionContext<'_> {
             Policy::Watch => Some(self.forward_watch(&request)),
             Policy::Keyspace => Some(match self.admission.region_refusal {
                 Some(refusal) => self.reply_error(refusal),
-                None => Flow::Wait(Wait::ClusterKeys(id)),
+                None => Flow::Wait(Wait::ClusterKeys),
             }),
             _ => None,
         }
@@ -146,25 +138,24 @@ impl ExecutionContext<'_> {
         window.kind == WindowKind::Pipelined
             && !window.pipeline.is_full()
             && request.is_pipelined()
-            && self.client_pause_wait(request).is_none()
+            && !self.is_paused(Origin::Forwarded, &self.for_admission(request))
             && !self.writes_on_read_port(request)
             && (!self.conn.needs_acl_check(request.id, request.argv)
                 || self.allows(request.id, request.argv))
     }
 
-    /// Applies the entry's `CLIENT PAUSE` to a command that may be forwarded.
-    fn client_pause_wait(&self, request: &Request<'_>) -> Option<Wait> {
-        let mode = self.node.pause.client_mode();
-        let commands = &self.node.commands;
+    /// The request as the pipeline sees it. Only the node that runs a script knows its flags, so it
+    /// counts as a write here.
+    fn for_admission<'r>(&self, request: &Request<'r>) -> pipeline::Request<'r> {
+        let Request { id, info, argv, slots, policy } = *request;
         let writes = match &self.conn.transaction {
-            _ if mode == Paused::Nothing => return None,
-            Some(queue) if request.policy == Policy::Exec => {
-                queue.commands().any(|(id, _)| may_write(commands.info(id)))
+            Some(queue) if policy == Policy::Exec => {
+                queue.commands().any(|(id, _)| may_write(self.node.commands.info(id)))
             }
-            Some(_) => return None,
-            None => may_write(request.info),
+            _ => may_write(info),
         };
-        (writes || mode == Paused::Everything).then_some(Wait::Pause(writes))
+        let flags = if writes { info.flags.union(Flags::WRITE) } else { info.flags };
+        pipeline::Request { id, info, flags, argv, key: None, slots }
     }
 
     fn writes_on_read_port(&mut self, request: &Request<'_>) -> bool {

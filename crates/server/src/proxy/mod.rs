@@ -23,7 +23,7 @@ use slotward_resp::Args;
 use slotward_types::Slot;
 
 use crate::execution::conn::Conn;
-use crate::execution::execute::{ExecutionContext, Flow};
+use crate::execution::context::{ExecutionContext, Flow};
 use crate::execution::prepare::{PreparedCommand, slots_of};
 use crate::services::clients::mark;
 use crate::services::proxy::Endpoint;

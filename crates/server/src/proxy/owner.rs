@@ -14,7 +14,7 @@ use super::header::{Header, flag};
 use crate::execution::admission::READ_ONLY;
 use crate::execution::call::Exec;
 use crate::execution::conn::Conn;
-use crate::execution::execute::{ExecutionContext, Flow, Wait};
+use crate::execution::context::{ExecutionContext, Flow, Wait};
 use crate::execution::script;
 use crate::services::pause::Paused;
 

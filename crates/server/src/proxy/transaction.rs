@@ -6,7 +6,8 @@ use slotward_types::{Slot, slot_of};
 
 use super::entry::{Request, may_write};
 use super::session::WindowKind;
-use crate::execution::execute::{ExecutionContext, Flow};
+use crate::execution::context::{ExecutionContext, Flow};
+use crate::execution::pipeline::Completion;
 use crate::execution::transaction::{Transaction, WATCH_INSIDE_MULTI, execabort_error};
 
 impl ExecutionContext<'_> {
@@ -27,8 +28,9 @@ impl ExecutionContext<'_> {
         match request.policy {
             Policy::Exec => self.forward_exec(request),
             Policy::Watch => {
-                let error = Err(WATCH_INSIDE_MULTI);
-                self.finish_command(id, self.reply.len(), error, request.argv);
+                let outcome = Err(WATCH_INSIDE_MULTI);
+                let reply_start = self.reply.len();
+                self.finish_command(Completion { id, argv: request.argv, reply_start, outcome });
                 Some(Flow::Next)
             }
             _ if request.info.flags.contains(Flags::NO_MULTI) => None,

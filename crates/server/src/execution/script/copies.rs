@@ -12,9 +12,9 @@ use slotward_resp::{Args, Reply};
 use slotward_types::{Slot, UnixMillis};
 
 use super::host::{CallError, ScriptHost, ScriptWait};
-use crate::execution::call::{CommandInfo, CommandResult, Exec, Handler};
-use crate::execution::data_command::DataHandler;
-use crate::execution::execute::ExecutionContext;
+use crate::execution::call::{CommandResult, Exec, Handler};
+use crate::execution::context::ExecutionContext;
+use crate::execution::pipeline::{Admitted, DataHandler, Request};
 
 const NEEDS_SYNC_DEBUG: &str = "ERR This command needs more than the keys that it names, but the \
     debugger works on copies of keys: use SCRIPT DEBUG SYNC";
@@ -185,12 +185,12 @@ impl ScriptHost<'_, '_> {
     /// Runs a command in the sandbox. Returns `false` if it touches no data and can run normally.
     pub(super) fn run_in_sandbox(
         &mut self,
-        id: CommandId,
-        info: &CommandInfo,
-        argv: Args<'_>,
+        admitted: Admitted<'_>,
         reply: &mut Reply,
     ) -> Result<bool, CallError> {
         let ScriptHost { context, session } = self;
+        let ready = context.check_locked(admitted, &mut session.locks.locked)?;
+        let Request { id, info, argv, .. } = *ready.request();
         let sandbox = session.sandbox.as_mut().expect("checked by the caller");
         let start = reply.len();
         let data_flags = [Flags::READ, Flags::WRITE, Flags::MAY_REPLICATE];

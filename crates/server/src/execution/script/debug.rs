@@ -24,7 +24,8 @@ use crate::execution::admission::Admission;
 use crate::execution::batch::Batch;
 use crate::execution::call::{CommandResult, NodeCall};
 use crate::execution::conn::{Conn, DetachedConnection};
-use crate::execution::execute::{ExecutionContext, Flow, Wait};
+use crate::execution::context::{ExecutionContext, Flow, Wait};
+use crate::execution::pipeline::Request;
 use crate::execution::worker::Worker;
 use crate::services::acl::Account;
 
@@ -61,7 +62,6 @@ pub(crate) struct DebugSession {
 /// The script to debug, and its client's state.
 struct DebugRequest {
     id: CommandId,
-    invocation: ScriptInvocation,
     argv: OwnedArgs,
     is_sandboxed: bool,
     db: slotward_keyspace::DbIndex,
@@ -102,8 +102,7 @@ impl ExecutionContext<'_> {
         }
         let Conn { db, protocol, .. } = *self.conn;
         let account = self.conn.account.clone();
-        let request =
-            DebugRequest { id, invocation, argv: argv.into(), is_sandboxed, db, protocol, account };
+        let request = DebugRequest { id, argv: argv.into(), is_sandboxed, db, protocol, account };
         self.conn.takeover =
             Some(Box::new(move |detached| Box::pin(run_session(detached, request))));
         Some(Flow::Next)
@@ -159,7 +158,6 @@ async fn run(batch: &mut Batch<'_>, request: &DebugRequest) {
     let worker = batch.worker;
     let argv = request.argv.as_args();
     let node = &worker.node;
-    let info = *node.commands.info(request.id);
     let mut indexes = Vec::new();
     // With an invalid key count, the script fails to start.
     let _ = node.commands.registry().key_indexes(request.id, argv, &mut indexes);
@@ -167,6 +165,7 @@ async fn run(batch: &mut Batch<'_>, request: &DebugRequest) {
         indexes.iter().map(|index| slotward_types::slot_of(&argv[*index])).collect();
     slots.sort_unstable();
     slots.dedup();
+    let script = Request { slots: &slots, ..Request::new(node, request.id, argv) };
     let mut exclusive = false;
     loop {
         let locks = match request.is_sandboxed {
@@ -189,8 +188,7 @@ async fn run(batch: &mut Batch<'_>, request: &DebugRequest) {
             };
             session.debuggee = Some(debuggee);
         }
-        let script = (request.id, &info, request.invocation);
-        let flow = batch.context().begin_script(script, &slots, argv, &mut locks);
+        let flow = batch.context().begin_script(&script, &mut locks);
         drop(barrier_guard);
         match flow {
             Flow::Next => return,

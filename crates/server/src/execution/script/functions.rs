@@ -21,7 +21,7 @@ use tokio::sync::oneshot;
 
 use super::machines::Interpreter;
 use super::registry::key_positions;
-use crate::execution::execute::ExecutionContext;
+use crate::execution::context::ExecutionContext;
 use crate::execution::worker::Worker;
 use crate::node::Node;
 

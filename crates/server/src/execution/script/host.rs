@@ -2,10 +2,9 @@
 
 use std::borrow::Cow;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use slotward_commands::{Access, CmdError, CommandId, CommandLookup, Flags, KeyShape};
-use slotward_keyspace::{Db, ExpiryPolicy, Key, Locked};
+use slotward_keyspace::{Db, ExpiryPolicy, Locked};
 use slotward_resp::{Args, Reply};
 use slotward_script::{CallOutcome, Host, PropagationTargets, ScriptFlags, Tick};
 use slotward_types::Slot;
@@ -15,12 +14,11 @@ use super::history::SHORT_RUN;
 use super::module::ModuleCall;
 use super::registry::{HeldLocks, ScriptHandle};
 use super::values::ScriptValues;
-use crate::execution::admission::OUT_OF_MEMORY;
-use crate::execution::call::{CommandInfo, Exec};
-use crate::execution::data_command::DataCall;
-use crate::execution::execute::ExecutionContext;
+use crate::execution::call::Exec;
+use crate::execution::context::ExecutionContext;
 use crate::execution::locking::ExclusiveGuard;
 use crate::execution::pending_effects::PendingEffects;
+use crate::execution::pipeline::{Admitted, Origin, Request, ScriptCaller, Stop};
 use crate::execution::undo::{is_limit_error, limit_error};
 use crate::node::Node;
 use crate::platform::barrier::LongBarrierGuard;
@@ -163,6 +161,17 @@ impl Session {
         }
     }
 
+    /// What the checks of a command need to know about the script.
+    #[inline]
+    fn as_caller(&self) -> ScriptCaller {
+        let allows_oom = self.flags.is_some_and(|flags| flags.contains(ScriptFlags::ALLOW_OOM));
+        ScriptCaller {
+            is_read_only: self.read_only,
+            has_written: self.has_written,
+            is_out_of_memory: self.is_out_of_memory && !allows_oom,
+        }
+    }
+
     /// Call before a write, after which the script cannot be killed.
     pub(super) fn mark_written(&mut self) -> Result<(), CallError> {
         if !self.has_written
@@ -243,6 +252,12 @@ pub(super) enum CallError {
 impl From<&'static str> for CallError {
     fn from(text: &'static str) -> CallError {
         CallError::Refused(text.into())
+    }
+}
+
+impl From<Stop> for CallError {
+    fn from(stop: Stop) -> CallError {
+        CallError::Refused(stop.into_nested_error())
     }
 }
 
@@ -340,63 +355,56 @@ impl ScriptHost<'_, '_> {
         if self.session.is_interrupted {
             return Err(INTERRUPTED.into());
         }
-        let info = *self.context.node.commands.info(id);
-        self.context.check_mergeable(id, info.flags)?;
-        self.admit(&info, argv)?;
-        if let Some(text) = self.context.denial_in_script(id, argv) {
-            return Err(CallError::Refused(text.into()));
+        let request = Request::new(self.context.node, id, argv);
+        let admitted = self.context.admit(Origin::Script(self.session.as_caller()), &request)?;
+        // Check the time slice here too: a few Lua instructions can run slow commands.
+        if self.session.is_slice_over(*self.context.last_tick, self.context.node) {
+            return Err(if self.session.is_killed() {
+                KILLED.into()
+            } else {
+                CallError::WouldBlock
+            });
         }
-        if self.session.sandbox.is_some() && self.run_in_sandbox(id, &info, argv, reply)? {
+        if request.writes() {
+            self.session.mark_written()?;
+        }
+        if self.session.sandbox.is_some() && self.run_in_sandbox(admitted, reply)? {
             return Ok(());
         }
-        self.execute(id, &info, argv, reply)
+        self.execute(admitted, reply)
     }
 
     /// Locks the keys of an admitted command, and runs it.
     pub(super) fn execute(
         &mut self,
-        id: CommandId,
-        info: &CommandInfo,
-        argv: Args<'_>,
+        admitted: Admitted<'_>,
         reply: &mut Reply,
     ) -> Result<(), CallError> {
-        let key = self.lock_keys(id, info, argv)?;
-        if self.context.node.tier().is_some() {
-            self.require_values(id, argv)?;
-        }
-        if !self.context.prepare_command((id, info), argv, &mut self.session.locks.locked) {
+        let request = admitted.request();
+        self.lock_keys(request)?;
+        let ready = self.context.check_locked(admitted, &mut self.session.locks.locked)?;
+        self.require_values(request)?;
+        if !self.context.prepare_command(request, &mut self.session.locks.locked) {
             self.lock_exclusively()?;
         }
-        if matches!(info.exec, Exec::Module(_)) {
-            return self.run_module(id, argv, reply);
+        if matches!(request.info.exec, Exec::Module(_)) {
+            return self.run_module(request.id, request.argv, reply);
         }
         let ScriptHost { context, session } = self;
         let propagated_len = context.conn.pending_effects.as_ref().map_or(0, PendingEffects::len);
-        let start = reply.len();
-        let mut inner = context.with_reply(reply);
-        if let Exec::Data(run) = info.exec {
-            let actor = inner.conn.client.id;
-            let data = DataCall { id, flags: info.flags, run, argv, key, slot: None, actor };
-            let outcome = inner.call_and_propagate(&data, &mut session.locks.locked);
-            if inner.effects.needs_more_slots() {
-                let needed_slots = inner.effects.take_needed_slots();
-                reply.truncate(start);
-                needed_slots.into_iter().try_for_each(|slot| self.lock_slot(slot, info.flags))?;
-                return self.execute(id, info, argv, reply);
-            }
-            inner.finish_command(id, start, outcome, argv);
-        } else {
-            inner.run_queued(id, argv, &mut session.locks.locked);
-            if let Some(slot) = inner.effects.take_needed_slots().pop() {
-                // Only a command that locks on demand asks for a slot, and it has changed nothing.
-                reply.truncate(start);
-                session.waiting_for = Some(ScriptWait::Slot(slot));
+        context.with_reply(reply).run_nested(ready, &mut session.locks.locked);
+        if context.effects.needs_more_slots() {
+            let mut needed_slots = context.effects.take_needed_slots();
+            // A node command asks only for a slot that it has found locked.
+            if matches!(request.info.exec, Exec::Node(_)) {
+                session.waiting_for = needed_slots.pop().map(ScriptWait::Slot);
                 return Err(CallError::WouldBlock);
             }
+            needed_slots.into_iter().try_for_each(|slot| self.lock_slot(slot, request.flags))?;
+            return self.execute(admitted, reply);
         }
-        // In an active region, the write crosses in any case, so the replicas need it too.
         if session.skips_propagation
-            && !context.admission.records_changes
+            && context.may_skip_propagation()
             && let Some(propagated) = &mut context.conn.pending_effects
         {
             propagated.truncate(propagated_len);
@@ -404,80 +412,24 @@ impl ScriptHost<'_, '_> {
         Ok(())
     }
 
-    /// Admission checks for a command called from a script.
+    /// Locks the slots of a command's keys.
     #[inline]
-    fn admit(&mut self, info: &CommandInfo, argv: Args<'_>) -> Result<(), CallError> {
-        let ScriptHost { context, session } = self;
-        let flags = info.flags;
-        if !info.arity.accepts(argv.len()) || matches!(info.exec, Exec::Container) {
-            return Err("ERR Wrong number of args calling Redis command from script".into());
-        }
-        if (flags.contains(Flags::NOSCRIPT)
-            && !context.node.scripts.allows_noscript.load(Ordering::Relaxed))
-            || matches!(info.exec, Exec::Script(_))
-        {
-            return Err("ERR This Redis command is not allowed from script".into());
-        }
-        if context.admission.is_stale() && !flags.contains(Flags::STALE) {
-            return Err("ERR Can not execute the command on a stale replica".into());
-        }
-        let writes = flags.contains(Flags::WRITE);
-        if session.read_only && (writes || flags.contains(Flags::MAY_REPLICATE)) {
-            return Err("ERR Write commands are not allowed from read-only scripts.".into());
-        }
-        context.check_atomic_budget(flags)?;
-        context.check_script_effects(flags)?;
-        // Check only before the first write: a script that has written must not be aborted halfway.
-        if writes && !session.has_written {
-            if let Some(refusal) = context.admission.refusal(flags) {
-                return Err(refusal.into());
-            }
-            let allows_oom =
-                session.flags.is_some_and(|flags| flags.contains(ScriptFlags::ALLOW_OOM));
-            if session.is_out_of_memory && flags.contains(Flags::DENYOOM) && !allows_oom {
-                return Err(OUT_OF_MEMORY.into());
-            }
-        }
-        // Check the time slice here too: a few Lua instructions can run slow commands.
-        if session.is_slice_over(*context.last_tick, context.node) {
-            if session.is_killed() {
-                return Err(KILLED.into());
-            }
-            return Err(CallError::WouldBlock);
-        }
-        if writes {
-            session.mark_written()?;
-        }
-        Ok(())
-    }
-
-    /// Locks the slots of a command's keys. Returns the key of a single-key command.
-    #[inline]
-    pub(super) fn lock_keys<'k>(
-        &mut self,
-        id: CommandId,
-        info: &CommandInfo,
-        argv: Args<'k>,
-    ) -> Result<Option<Key<'k>>, CallError> {
+    pub(super) fn lock_keys(&mut self, request: &Request<'_>) -> Result<(), CallError> {
+        let Request { id, info, argv, key, .. } = *request;
         let node = self.context.node;
         if self.session.local_keys.is_some() {
             self.check_open_slot(id, argv)?;
         }
         // A module's command cannot be repeated after waiting for a slot.
         if info.locks_on_demand && self.session.module_depth == 0 {
-            return self.lock_exclusively().map(|()| None);
+            return self.lock_exclusively();
         }
         if info.exec.needs_whole_keyspace() && !has_key_args(node, id) {
-            return self.lock_all_slots().map(|()| None);
+            return self.lock_all_slots();
         }
         match info.shape {
-            KeyShape::One(index) => {
-                let Some(bytes) = argv.get(index.into()) else { return Ok(None) };
-                let key = node.keyspace.key(bytes);
-                self.lock_slot(key.slot, info.flags)?;
-                Ok(Some(key))
-            }
-            KeyShape::None => Ok(None),
+            KeyShape::One(_) => key.map_or(Ok(()), |key| self.lock_slot(key.slot, info.flags)),
+            KeyShape::None => Ok(()),
             _ => {
                 let mut indexes = std::mem::take(&mut self.session.key_indexes);
                 indexes.clear();
@@ -497,7 +449,7 @@ impl ScriptHost<'_, '_> {
                     Ok(())
                 };
                 self.session.key_indexes = indexes;
-                result.map(|()| None)
+                result
             }
         }
     }

@@ -14,6 +14,7 @@ use crate::execution::batch::Batch;
 use crate::execution::call::Exec;
 use crate::execution::conn::Conn;
 use crate::execution::pending_effects::PendingEffects;
+use crate::execution::pipeline::Request;
 use crate::execution::worker::Worker;
 use crate::node::Node;
 use crate::platform::clock;
@@ -69,7 +70,9 @@ pub(crate) async fn replay(
     let (barrier_guard, locks) = acquire_locks(worker, &[], true).await;
     let mut barrier_guard = Some(barrier_guard);
     let mut locks = Some(locks);
-    run_queued(&mut batch, id, invocation, argv, &mut locks, &mut barrier_guard).await;
+    run_queued(&mut batch, &Request::new(&node, id, argv), &mut locks, &mut barrier_guard).await;
+    // The log already has the script, so there are no effects to commit.
+    node.tracking.flush();
     on_done();
     drop((locks, barrier_guard));
     let mut outcome = Ok(());

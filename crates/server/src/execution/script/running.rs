@@ -20,8 +20,9 @@ use super::values::wait_for_values;
 use crate::execution::batch::Batch;
 use crate::execution::call::CommandResult;
 use crate::execution::conn::ReplyMode;
-use crate::execution::execute::ExecutionContext;
+use crate::execution::context::ExecutionContext;
 use crate::execution::locking::ExclusiveGuard;
+use crate::execution::pipeline::{Completion, Ready};
 use crate::execution::worker::Worker;
 use crate::platform::clock::{self, Ticks};
 use crate::services::tracking;
@@ -52,7 +53,8 @@ pub(super) struct SavedConnState {
 }
 
 impl SavedConnState {
-    pub(super) fn begin(context: &mut ExecutionContext<'_>) -> SavedConnState {
+    /// Starts to collect the effects of a script or a module's command that has passed the checks.
+    pub(super) fn begin(context: &mut ExecutionContext<'_>, _checked: Ready<'_>) -> SavedConnState {
         let conn = &mut *context.conn;
         let saved = SavedConnState {
             db: conn.db,
@@ -127,13 +129,17 @@ impl ExecutionContext<'_> {
             speculation.is_script_killed = true;
         }
         self.record_run(&session, argv);
-        if self.is_abandoned() {
-            self.conn.reply_mode = saved.reply_mode;
-        } else {
+        self.conn.reply_mode = saved.reply_mode;
+        if !self.is_abandoned() {
             *self.last_tick = started_at;
-            self.complete_script((id, argv), (outcome, reply_start), &saved, &mut session);
+            let outcome = self.settle_outcome(id, reply_start, outcome, &mut session);
+            let completion = Completion { id, argv, reply_start, outcome };
+            if saved.in_transaction {
+                self.complete_nested(completion);
+            } else {
+                self.commit(Some(completion), &mut session.locks.locked);
+            }
         }
-        self.node.tracking.flush();
         if let Some(handle) = session.handle.take() {
             let ms = handle.running_for().as_millis() as u64;
             self.node.observe.record_latency(&self.admission.live.settings, "script", ms);
@@ -155,41 +161,29 @@ impl ExecutionContext<'_> {
         self.worker.script_history.record(argv, &run);
     }
 
-    /// Appends a script's effects, replies, and serves clients blocked on its keys.
-    fn complete_script(
+    /// Undoes a script that the node has cut short, or makes its writes final. Returns its result.
+    fn settle_outcome(
         &mut self,
-        (id, argv): (CommandId, Args<'_>),
-        (outcome, start): (ScriptOutcome, usize),
-        saved: &SavedConnState,
+        id: CommandId,
+        reply_start: usize,
+        outcome: ScriptOutcome,
         session: &mut Session,
-    ) {
+    ) -> CommandResult {
         let outcome = self.check_cut_short(outcome, session);
-        if !saved.in_transaction {
+        // A transaction decides for all of its commands.
+        if !session.in_transaction {
             if self.failure_to_undo().is_some() {
                 self.undo(&mut session.locks.locked);
             } else {
                 self.end_speculation();
                 self.end_undo();
-                self.append_script_effects(session);
             }
         }
-        let outcome = match outcome {
+        match outcome {
             ScriptOutcome::Replied => Ok(()),
             ScriptOutcome::Failed { text, is_counted } => {
-                self.fail_script(id, start, text, is_counted)
+                self.fail_script(id, reply_start, text, is_counted)
             }
-        };
-        if saved.in_transaction {
-            self.finish_command(id, start, outcome, argv);
-            self.conn.reply_mode = saved.reply_mode;
-            return;
-        }
-        self.conn.reply_mode = saved.reply_mode;
-        self.finish_command(id, start, outcome, argv);
-        if self.node.keyspace.has_ready()
-            && let Err(contended) = self.serve_blocked(&mut session.locks.locked)
-        {
-            self.conn.unserved_slots.extend(contended.ready);
         }
     }
 
@@ -208,18 +202,6 @@ impl ExecutionContext<'_> {
             self.note_failure(text);
         }
         outcome
-    }
-
-    pub(super) fn append_script_effects(&mut self, session: &Session) {
-        let propagated = self.conn.pending_effects.take().expect("set when the script started");
-        if propagated.is_empty() {
-            return;
-        }
-        let commands = propagated.as_commands();
-        let mut slots = session.locks.locked.slots();
-        let single_slot = slots.next().filter(|_| slots.next().is_none());
-        self.node.replication.append_timestamp(self.admission.now);
-        self.conn.last_write = self.node.replication.append(single_slot, &commands);
     }
 
     /// Reports a script's failure. Errors raised by commands were already counted.

@@ -16,18 +16,16 @@ use super::machines::Interpreter;
 use super::registry::key_positions;
 use super::running::{RunningScript, SavedConnState, run_to_completion};
 use super::{ScriptInvocation, ScriptSource};
-use crate::execution::admission::{LOADING, OUT_OF_MEMORY};
+use crate::execution::admission::LOADING;
 use crate::execution::batch::Batch;
-use crate::execution::call::CommandInfo;
+use crate::execution::call::Exec;
 use crate::execution::conn::CloseReason;
-use crate::execution::execute::{ExecutionContext, Flow, Wait};
-use crate::execution::loans;
+use crate::execution::context::{ExecutionContext, Flow, Wait};
 use crate::execution::locking::{self, ExclusiveGuard};
-use crate::execution::prepare::{PreparedCommand, slots_of};
+use crate::execution::pipeline::{Completion, Origin, Ready, Request};
 use crate::execution::worker::Worker;
 use crate::node::Node;
 use crate::platform::barrier::BarrierGuard;
-use crate::services::pause::Paused;
 
 const NO_SCRIPT: &str = "NOSCRIPT No matching script. Please use EVAL.";
 
@@ -63,11 +61,11 @@ impl ExecutionContext<'_> {
     /// acquired.
     pub(crate) fn begin_script(
         &mut self,
-        (id, info, invocation): (CommandId, &CommandInfo, ScriptInvocation),
-        slots: &[Slot],
-        argv: Args<'_>,
+        command: &Request<'_>,
         locks: &mut Option<ScriptLocks>,
     ) -> Flow {
+        let Request { id, argv, .. } = *command;
+        let Exec::Script(invocation) = command.info.exec else { unreachable!("not a script") };
         let worker = self.worker;
         let in_transaction = self.conn.pending_effects.is_some();
         if !in_transaction && let Some(flow) = self.start_debugging(id, invocation, argv) {
@@ -76,48 +74,31 @@ impl ExecutionContext<'_> {
         let Some((mut interpreter, sandbox)) = self.take_interpreter(in_transaction) else {
             return Flow::Wait(Wait::Script(ParkReason::Interpreter));
         };
-        let start = self.reply.len();
         let callee = split_args(invocation, argv)
             .and_then(|split| Ok((split, self.find_script(&mut interpreter, invocation, argv)?)));
-        let ((key_args, args), callee) = match callee {
+        let (arguments, callee) = match callee {
             Ok(found) => found,
             Err(text) => {
                 worker.interpreters.release(self.node, interpreter);
-                // The function may be in the part of the file that is not loaded yet.
-                if self.admission.is_loading() && !in_transaction {
-                    return self.reject(id, LOADING);
-                }
-                self.feed_script_to_monitors(id, argv);
-                self.finish_command(id, start, Err(CmdError::Other(text.into())), argv);
-                return Flow::Next;
+                return self.fail_lookup(command, text);
             }
         };
-        let flags = effective_flags(info.flags, callee.flags);
-        let was_parked = locks.is_some() && !in_transaction;
-        let admitted = self
-            .admit_script((id, flags, invocation), &callee, slots, was_parked)
-            .and_then(|is_oom| {
-                if locks.is_none() {
-                    *locks = Some(self.try_lock_script(slots, &callee, argv)?);
-                }
-                // A transaction has already done these checks.
-                if !in_transaction {
-                    self.check_locked((id, argv, info.flags), slots, &callee, locks)?;
-                }
-                Ok(is_oom)
-            });
+
+        let request = Request { flags: effective_flags(command.flags, callee.flags), ..*command };
+        let checked = self.check_script(&request, invocation, &callee, locks);
         // A script rejected because of its declared flags is still shown to monitors.
-        let is_refused = matches!(admitted, Err(Flow::Next)) && callee.flags.is_some();
-        if admitted.is_ok() || is_refused {
+        let is_refused = matches!(checked, Err(Flow::Next)) && callee.flags.is_some();
+        if checked.is_ok() || is_refused {
             self.feed_script_to_monitors(id, argv);
         }
-        let is_oom = match admitted {
-            Ok(is_oom) => is_oom,
+        let (ready, is_out_of_memory) = match checked {
+            Ok(checked) => checked,
             Err(flow) => {
                 worker.interpreters.release(self.node, interpreter);
                 return flow;
             }
         };
+
         let mut session = Session::new(locks.take().expect("locked above"), *self.last_tick);
         if !in_transaction {
             self.begin_undo();
@@ -130,42 +111,76 @@ impl ExecutionContext<'_> {
         session.has_run_write = in_transaction;
         session.sandbox = sandbox;
         session.flags = callee.flags;
-        session.is_out_of_memory = is_oom;
+        session.is_out_of_memory = is_out_of_memory;
         session.read_only = invocation.read_only || declares_no_writes(&callee);
-        let (running, step) =
-            self.start(id, interpreter, &callee.target, (key_args, args), session);
+        let (running, step) = self.start(ready, interpreter, &callee.target, arguments, session);
         self.after_first_step(running, step, argv, locks)
     }
 
-    /// The checks that need the script's slots: role, ownership, and lent or offloaded values.
+    /// Replies to a command whose script is unknown or does not compile.
+    #[cold]
+    fn fail_lookup(&mut self, command: &Request<'_>, text: String) -> Flow {
+        let Request { id, argv, .. } = *command;
+        // The function may be in the part of the file that is not loaded yet.
+        if self.admission.is_loading() && self.conn.pending_effects.is_none() {
+            return self.reject(id, LOADING);
+        }
+        self.feed_script_to_monitors(id, argv);
+        let outcome = Err(CmdError::Other(text.into()));
+        self.finish_command(Completion { id, argv, reply_start: self.reply.len(), outcome });
+        Flow::Next
+    }
+
+    /// Takes a whole script through the checks, and locks its keys unless `locks` has them. Also
+    /// returns whether `maxmemory` is exceeded.
     #[inline]
-    fn check_locked(
+    fn check_script<'r>(
         &mut self,
-        (id, argv, flags): (CommandId, Args<'_>, Flags),
-        slots: &[Slot],
+        request: &'r Request<'r>,
+        invocation: ScriptInvocation,
         callee: &Callee,
         locks: &mut Option<ScriptLocks>,
-    ) -> Result<(), Flow> {
-        if self.is_outdated() {
-            return Err(Flow::Outdated);
+    ) -> Result<(Ready<'r>, bool), Flow> {
+        let id = request.id;
+        if let Some(text) = self.declared_flags_error(invocation, callee) {
+            return Err(self.reject(id, text));
         }
-        self.route_script((id, argv, flags), slots, locks)
-            .map_err(|error| self.reject(id, &error.to_string()))?;
-        if self.node.keyspace.has_snapshots()
-            && !declares_no_writes(callee)
-            && let Some(locks) = locks
-            && let Some(loan) =
-                loans::find(self.node, &mut locks.locked, (id, self.conn.db, argv), None)
+        let origin = match self.conn.pending_effects {
+            Some(_) => Origin::QueuedScript,
+            None => Origin::ScriptStart { was_parked: locks.is_some() },
+        };
+        let admitted = self.admit(origin, request).map_err(|stop| self.reject_or_wait(id, stop))?;
+        // A script without flags would fail only at its first write.
+        if !self.admission.role.is_master()
+            && request.flags.contains(Flags::MAY_REPLICATE)
+            && self.redirect_writer()
         {
-            return Err(Flow::Wait(Wait::Snapshot(loan)));
+            return Err(Flow::Next);
         }
-        if self.node.tier().is_some()
-            && let Some(locks) = locks
-            && let Some(flow) = self.check_declared_values(id, argv, &mut locks.locked)
+        let locks = match locks {
+            Some(locks) => locks,
+            None => locks.insert(self.try_lock_script(request.slots, callee, request.argv)?),
+        };
+        let ready = self
+            .check_locked(admitted, &mut locks.locked)
+            .map_err(|stop| self.reject_or_wait(id, stop))?;
+        Ok((ready, admitted.is_out_of_memory()))
+    }
+
+    /// The error if the script's own flags forbid this call.
+    fn declared_flags_error(
+        &self,
+        invocation: ScriptInvocation,
+        callee: &Callee,
+    ) -> Option<&'static str> {
+        let declared = callee.flags?;
+        if declared.contains(ScriptFlags::NO_CLUSTER)
+            && self.admission.live.settings.cluster_enabled
         {
-            return Err(flow);
+            return Some("ERR Can not run script on cluster, 'no-cluster' flag is set.");
         }
-        Ok(())
+        (invocation.read_only && !declared.contains(ScriptFlags::NO_WRITES))
+            .then_some("ERR Can not execute a script with write flag using *_ro command.")
     }
 
     /// Finishes or suspends a script that has just started.
@@ -210,26 +225,11 @@ impl ExecutionContext<'_> {
         }
     }
 
-    pub(super) fn route_script(
-        &mut self,
-        command: (CommandId, Args<'_>, Flags),
-        slots: &[Slot],
-        locks: &mut Option<ScriptLocks>,
-    ) -> Result<(), CmdError> {
-        match (slots, locks) {
-            ([slot], Some(locks)) if !self.node.cluster.served_slots.contains(*slot) => {
-                let (id, argv, flags) = command;
-                self.route_command(id, argv, flags, *slot, &mut locks.locked)
-            }
-            _ => self.route_all(slots, command.2),
-        }
-    }
-
     /// Runs a script until it finishes or is suspended.
     #[inline]
     fn start(
         &mut self,
-        id: CommandId,
+        ready: Ready<'_>,
         mut interpreter: Box<Interpreter>,
         target: &CalleeId,
         (keys, args): (Args<'_>, Args<'_>),
@@ -238,7 +238,7 @@ impl ExecutionContext<'_> {
         let started = session.slice_start;
         let start = self.reply.len();
         session.note_local_keys(self.node, || keys.iter().collect());
-        let saved = SavedConnState::begin(self);
+        let saved = SavedConnState::begin(self, ready);
         let step = {
             let mut host = ScriptHost { context: self, session: &mut session };
             let machine = &mut interpreter.machine;
@@ -254,7 +254,7 @@ impl ExecutionContext<'_> {
             RunningScript {
                 interpreter,
                 session,
-                id,
+                id: ready.request().id,
                 is_function,
                 saved,
                 started_at: started,
@@ -262,63 +262,6 @@ impl ExecutionContext<'_> {
             },
             step,
         )
-    }
-
-    /// Checks that the script may run now. Returns whether `maxmemory` is exceeded.
-    fn admit_script(
-        &mut self,
-        (id, flags, invocation): (CommandId, Flags, ScriptInvocation),
-        callee: &Callee,
-        slots: &[Slot],
-        was_parked: bool,
-    ) -> Result<bool, Flow> {
-        if let Some(declared) = callee.flags {
-            if declared.contains(ScriptFlags::NO_CLUSTER)
-                && self.admission.live.settings.cluster_enabled
-            {
-                let text = "ERR Can not run script on cluster, 'no-cluster' flag is set.";
-                return Err(self.reject(id, text));
-            }
-            if invocation.read_only && !declared.contains(ScriptFlags::NO_WRITES) {
-                let text = "ERR Can not execute a script with write flag using *_ro command.";
-                return Err(self.reject(id, text));
-            }
-        }
-        let may_be_stale = self.admission.is_stale() && flags.contains(Flags::STALE);
-        // A parked script has made room before, and may now hold the only slot with keys to evict.
-        let is_oom = self.admission.limits_memory
-            && !(was_parked && self.could_evict())
-            && !self.make_room(!invocation.read_only);
-        let refusal = match self.admission.refusal(flags) {
-            Some(refusal) if !may_be_stale => Some(refusal),
-            _ if is_oom && flags.contains(Flags::DENYOOM) => Some(OUT_OF_MEMORY),
-            _ => None,
-        };
-        if let Some(refusal) = refusal {
-            // A handover is in progress: wait until the new master is known.
-            let is_held = self.node.pause.hold_mode() != Paused::Nothing;
-            if is_held && self.conn.pending_effects.is_none() {
-                return Err(Flow::Wait(Wait::Pause(true)));
-            }
-            if !self.admission.role.is_master()
-                && let Err(moved) = self.route_all(slots, flags)
-            {
-                return Err(self.reject(id, &moved.to_string()));
-            }
-            return Err(self.reject(id, refusal));
-        }
-        // A script without flags would fail only at its first write.
-        if !self.admission.role.is_master()
-            && flags.contains(Flags::MAY_REPLICATE)
-            && self.redirect_writer()
-        {
-            return Err(Flow::Next);
-        }
-        match Self::pause_wait(self.node.pause.data_mode(), flags) {
-            // A transaction has already waited out the pause.
-            Some(wait) if self.conn.pending_effects.is_none() => Err(Flow::Wait(wait)),
-            _ => Ok(is_oom),
-        }
     }
 
     /// Tries to take the script's locks without waiting.
@@ -559,14 +502,11 @@ pub(crate) async fn or_busy<T>(
 /// Runs a script inside a transaction, using the transaction's locks.
 pub(crate) async fn run_queued(
     batch: &mut Batch<'_>,
-    id: CommandId,
-    invocation: ScriptInvocation,
-    argv: Args<'_>,
+    request: &Request<'_>,
     locks: &mut Option<ScriptLocks>,
     barrier_guard: &mut Option<BarrierGuard<'_>>,
 ) {
-    let info = *batch.worker.node.commands.info(id);
-    let flow = batch.context().begin_script((id, &info, invocation), &[], argv, locks);
+    let flow = batch.context().begin_script(request, locks);
     if let Flow::Wait(wait) = flow {
         assert!(
             matches!(wait, Wait::Script(ParkReason::Suspended)),
@@ -575,7 +515,7 @@ pub(crate) async fn run_queued(
         // The script now stays inside the barrier with its own flag.
         *barrier_guard = None;
         let running = batch.conn.script.take().expect("the script is suspended");
-        *locks = Some(run_to_completion(batch, running, argv).await);
+        *locks = Some(run_to_completion(batch, running, request.argv).await);
     }
 }
 
@@ -583,14 +523,11 @@ pub(crate) async fn run_queued(
 /// retried.
 pub(crate) async fn run_parked(
     batch: &mut Batch<'_>,
-    prepared: &PreparedCommand,
-    argv: Args<'_>,
-    slots: &[Slot],
+    request: &Request<'_>,
     mut reason: ParkReason,
 ) -> Result<bool, CloseReason> {
     let worker = batch.worker;
-    let Some((id, info, invocation)) = prepared.as_script(&worker.node) else { return Ok(true) };
-    let key_slots = slots_of(prepared, slots);
+    let Request { id, info, argv, slots: key_slots, .. } = *request;
     loop {
         match reason {
             ParkReason::Interpreter => worker.interpreters.wait().await,
@@ -620,8 +557,7 @@ pub(crate) async fn run_parked(
                         }
                     };
                 batch.refresh_admission()?;
-                let script = (id, &info, invocation);
-                match batch.context().begin_script(script, key_slots, argv, &mut Some(locks)) {
+                match batch.context().begin_script(request, &mut Some(locks)) {
                     Flow::Next => return Ok(true),
                     Flow::Wait(Wait::Script(next)) => reason = next,
                     _ => return Ok(false),

@@ -7,9 +7,8 @@ use std::collections::VecDeque;
 use std::pin::pin;
 use std::sync::atomic::Ordering;
 
-use slotward_commands::{CommandId, Flags};
+use slotward_commands::Flags;
 use slotward_keyspace::DbIndex;
-use slotward_resp::Args;
 use slotward_script::ScriptFlags;
 use slotward_tier::{AppendError, Location, Prefetch};
 
@@ -18,6 +17,7 @@ use super::running::check_busy;
 use crate::execution::admission::OUT_OF_MEMORY;
 use crate::execution::batch::Batch;
 use crate::execution::call::Exec;
+use crate::execution::pipeline::Request;
 use crate::execution::tier;
 use crate::services::tier::{CHECK_INTERVAL, DISK_HUNG, TierStatus, total_loaded_bytes};
 
@@ -34,18 +34,22 @@ pub(super) struct ScriptValues {
 }
 
 impl ScriptHost<'_, '_> {
-    /// Checks the values of a command whose slots are locked. Call only if there is a tier.
-    pub(super) fn require_values(
-        &mut self,
-        id: CommandId,
-        argv: Args<'_>,
-    ) -> Result<(), CallError> {
+    /// Checks the values of a command whose slots are locked.
+    #[inline]
+    pub(super) fn require_values(&mut self, request: &Request<'_>) -> Result<(), CallError> {
+        if self.context.node.tier().is_none() {
+            return Ok(());
+        }
+        self.require_offloaded(request)
+    }
+
+    fn require_offloaded(&mut self, request: &Request<'_>) -> Result<(), CallError> {
+        let Request { id, info, argv, .. } = *request;
         let ScriptHost { context, session } = self;
         // A replayed command must not fail, and a module's command waits only for locks.
         if context.admission.is_replay() || session.module_depth > 0 {
             return Ok(());
         }
-        let info = context.node.commands.info(id);
         let is_write = info.flags.contains(Flags::WRITE) || matches!(info.exec, Exec::Module(_));
         let locations = context.locate_values(id, argv, &mut session.locks.locked);
         if !locations.is_empty() {

@@ -9,27 +9,31 @@ use super::lookup::{Lookup, may_load};
 use super::waits::must_wait_for_room;
 use crate::execution::admission::OUT_OF_MEMORY;
 use crate::execution::call::{CommandInfo, Exec};
-use crate::execution::data_command::DataCall;
+use crate::execution::context::{ExecutionContext, Wait};
 use crate::execution::eviction;
-use crate::execution::execute::{ExecutionContext, Flow, Wait};
+use crate::execution::pipeline::{Check, Origin, Request, Stop};
 use crate::execution::transaction::Transaction;
+use crate::services::clients::mark;
 use crate::services::tier::{TierStatus, total_loaded_bytes};
 
 impl ExecutionContext<'_> {
-    /// The checks before any command of a node with a tier. Returns `None` if it may go on.
-    pub(crate) fn check_tier(
-        &mut self,
-        id: CommandId,
-        info: &CommandInfo,
-        argv: Args<'_>,
-    ) -> Option<Flow> {
+    /// Makes a write wait while offloading is behind. Without a tier, this costs one branch.
+    #[inline(always)]
+    pub(crate) fn check_free_memory(&mut self, request: &Request<'_>) -> Result<(), Stop> {
+        if self.node.tier().is_none() {
+            return Ok(());
+        }
+        self.check_offloading(request)
+    }
+
+    fn check_offloading(&mut self, request: &Request<'_>) -> Result<(), Stop> {
         let mut has_room = false;
         if let Some(loads) = &mut self.conn.loads {
             has_room = std::mem::take(&mut loads.has_room);
             // The command has found its values missing after it had waited for its slots.
             if !loads.wanted.is_empty() {
                 let locations = std::mem::take(&mut loads.wanted);
-                return self.require_offloaded(id, locations);
+                return self.require_offloaded(request.info, locations);
             }
         }
         let allocates = |info: &CommandInfo| match info.exec {
@@ -37,16 +41,12 @@ impl ExecutionContext<'_> {
             _ => info.flags.contains(Flags::DENYOOM),
         };
         if !has_room
-            && self.any_command(info, allocates)
+            && self.any_command(request.info, allocates)
             && must_wait_for_room(self.node, self.admission.live.maxmemory)
         {
-            return Some(Flow::Wait(Wait::Room));
+            return Err(Stop::Wait(Wait::Room));
         }
-        // All others check their values under their slots' locks.
-        if !matches!(info.exec, Exec::Node(_)) || !info.flags.contains(Flags::WRITE) {
-            return None;
-        }
-        self.check_declared_values(id, argv, &mut Locked::new())
+        Ok(())
     }
 
     /// Whether `test` holds for the command, or for any queued one if it is `EXEC`.
@@ -72,94 +72,107 @@ impl ExecutionContext<'_> {
         lookup.finish()
     }
 
-    /// Whether a transaction whose slots are locked must wait for values. Its `EXEC` must then be
-    /// admitted again, which parks or rejects it.
-    #[inline]
-    pub(crate) fn lacks_values(
+    /// Makes a request wait for the offloaded values of its keys. Without a tier, this costs one
+    /// branch.
+    #[inline(always)]
+    pub(crate) fn check_values(
+        &mut self,
+        origin: Origin<'_>,
+        request: &Request<'_>,
+        locked: &mut Locked<'static>,
+    ) -> Result<(), Stop> {
+        if self.node.tier().is_none() {
+            return Ok(());
+        }
+        match (origin, request.info.exec) {
+            (Origin::Transaction(transaction), _) => self.check_queued_values(transaction, locked),
+            (_, Exec::Data(_)) => self.check_data_values(request, locked),
+            // After its first admission, a node command is outside the barrier and may lock no slot.
+            (Origin::Resumed, Exec::Node(_)) => Ok(()),
+            (_, Exec::Node(_)) if !request.writes() => Ok(()),
+            // The debugger starts its script outside the loop that serves waits.
+            _ if self.conn.debug.is_some() => Ok(()),
+            _ => {
+                let locations = self.locate_values(request.id, request.argv, locked);
+                self.require(request.info, locations)
+            }
+        }
+    }
+
+    /// If the transaction must wait, its `EXEC` is admitted again, which parks or rejects it.
+    fn check_queued_values(
         &mut self,
         transaction: &Transaction,
         locked: &mut Locked<'static>,
-    ) -> bool {
-        if self.node.tier().is_none() {
-            return false;
+    ) -> Result<(), Stop> {
+        // After an abandoned attempt, the transaction has ended and cannot be admitted again.
+        if !self.conn.client.has_flag(mark::MULTI) {
+            return Ok(());
         }
         let mut lookup = Lookup::new(self.node, &self.admission.live, locked, self.conn.db);
         transaction.commands().for_each(|(id, argv)| lookup.add_command(id, argv));
         let needs_room = lookup.needs_room;
         let locations = lookup.finish();
         if locations.is_empty() && self.conn.loads.is_none() {
-            return false;
+            return Ok(());
         }
-        let loads = self.conn.loads.get_or_insert_default();
-        loads.needs_room = needs_room;
-        !loads.claim(locations)
+        self.claim(locations, needs_room)
     }
 
-    /// Checks the values of a data command whose slots are locked. Returns `None` if it may run.
-    pub(crate) fn check_data_values(
+    fn check_data_values(
         &mut self,
-        data: &DataCall<'_>,
+        request: &Request<'_>,
         locked: &mut Locked<'static>,
-    ) -> Option<Flow> {
-        let commands = &self.node.commands;
+    ) -> Result<(), Stop> {
         let mut lookup = Lookup::new(self.node, &self.admission.live, locked, self.conn.db);
-        match (&data.key, commands.info(data.id).shape) {
+        match (&request.key, request.info.shape) {
             (Some(key), KeyShape::One(_)) => {
-                if commands.registry().command(data.id).needs_values(data.argv) {
+                if self.node.commands.registry().command(request.id).needs_values(request.argv) {
                     lookup.add_key(key);
                 }
             }
-            _ => lookup.add_command(data.id, data.argv),
+            _ => lookup.add_command(request.id, request.argv),
         }
         let locations = lookup.finish();
-        self.require(data.id, locations)
-    }
-
-    /// Checks the values of any other command's declared keys. Returns `None` if it may run.
-    pub(crate) fn check_declared_values(
-        &mut self,
-        id: CommandId,
-        argv: Args<'_>,
-        locked: &mut Locked<'static>,
-    ) -> Option<Flow> {
-        // The debugger starts its script outside the loop that serves waits.
-        if self.conn.debug.is_some() {
-            return None;
-        }
-        let locations = self.locate_values(id, argv, locked);
-        self.require(id, locations)
+        self.require(request.info, locations)
     }
 
     #[inline]
-    fn require(&mut self, id: CommandId, locations: Vec<Location>) -> Option<Flow> {
+    fn require(&mut self, info: &CommandInfo, locations: Vec<Location>) -> Result<(), Stop> {
         if !locations.is_empty() {
-            return self.require_offloaded(id, locations);
+            return self.require_offloaded(info, locations);
         }
         if let Some(loads) = &mut self.conn.loads {
             loads.rounds = 0;
         }
-        None
+        Ok(())
     }
 
     #[cold]
-    fn require_offloaded(&mut self, id: CommandId, locations: Vec<Location>) -> Option<Flow> {
-        let info = *self.node.commands.info(id);
-        if let Err(error) =
-            self.admission.live.atomic_memory_limit.check(total_loaded_bytes(&locations))
-        {
-            return Some(self.reject_or_abort(id, info.flags, &error.to_string()));
-        }
+    fn require_offloaded(
+        &mut self,
+        info: &CommandInfo,
+        locations: Vec<Location>,
+    ) -> Result<(), Stop> {
+        let limit = self.admission.live.atomic_memory_limit;
+        limit
+            .check(total_loaded_bytes(&locations))
+            .map_err(|error| Stop::reject(Check::Values, error))?;
         let needs_room = match &self.conn.loads {
             Some(loads) if info.flags.contains(Flags::RUNS_QUEUE) => loads.needs_room,
-            _ => may_load(&info),
+            _ => may_load(info),
         };
         // A script on its own may only read, so it is refused at its first write.
         if needs_room && !matches!(info.exec, Exec::Script(_)) && self.cannot_load() {
-            return Some(self.reject_or_abort(id, info.flags, OUT_OF_MEMORY));
+            return Err(Stop::reject(Check::Values, OUT_OF_MEMORY));
         }
+        self.claim(locations, needs_room)
+    }
+
+    fn claim(&mut self, locations: Vec<Location>, needs_room: bool) -> Result<(), Stop> {
         let loads = self.conn.loads.get_or_insert_default();
         loads.needs_room = needs_room;
-        (!loads.claim(locations)).then_some(Flow::Wait(Wait::Load))
+        if loads.claim(locations) { Ok(()) } else { Err(Stop::Wait(Wait::Load)) }
     }
 
     /// Whether no further value may return to memory, because no other can leave it.

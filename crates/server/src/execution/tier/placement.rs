@@ -7,8 +7,8 @@ use slotward_keyspace::{DbIndex, Locked};
 use slotward_tier::AppendError;
 
 use super::lookup;
-use crate::execution::data_command::DataCall;
-use crate::execution::execute::ExecutionContext;
+use crate::execution::context::ExecutionContext;
+use crate::execution::pipeline::Request;
 use crate::services::tier::{PinnedKey, Tier};
 
 /// A writer offloads a value of at most this multiple of its request. Each small change of a large
@@ -36,21 +36,23 @@ impl ExecutionContext<'_> {
 
     /// Offloads the keys of a command that has just run, if that is its job. Sampling takes too long
     /// to find a few new values among many keys that cannot be offloaded.
-    pub(crate) fn offload_after(
-        &self,
-        tier: &Tier,
-        data: &DataCall<'_>,
-        locked: &mut Locked<'static>,
-    ) {
+    #[inline]
+    pub(crate) fn place_values(&self, request: &Request<'_>, locked: &mut Locked<'static>) {
+        if let Some(tier) = self.node.tier() {
+            self.offload_after(tier, request, locked);
+        }
+    }
+
+    fn offload_after(&self, tier: &Tier, request: &Request<'_>, locked: &mut Locked<'static>) {
         let node = self.node;
         let settings = &self.admission.live.settings;
         let bytes_max = if settings.tier_offload_all {
             usize::MAX
         } else if tier.is_exhausted.load(Ordering::Relaxed)
-            && data.flags.contains(Flags::DENYOOM)
-            && data.argv.bytes_total() as u64 >= settings.tier_value_min
+            && request.flags.contains(Flags::DENYOOM)
+            && request.argv.bytes_total() as u64 >= settings.tier_value_min
         {
-            data.argv.bytes_total() * VALUE_PER_REQUEST_MAX
+            request.argv.bytes_total() * VALUE_PER_REQUEST_MAX
         } else {
             return;
         };
@@ -59,10 +61,11 @@ impl ExecutionContext<'_> {
             return;
         }
         let mut indexes = Vec::new();
-        if node.commands.registry().key_indexes(data.id, data.argv, &mut indexes).is_ok() {
+        if node.commands.registry().key_indexes(request.id, request.argv, &mut indexes).is_ok() {
             for index in indexes {
                 // The offloading thread tries again.
-                let _result = self.offload_key(self.conn.db, &data.argv[index], bytes_max, locked);
+                let _result =
+                    self.offload_key(self.conn.db, &request.argv[index], bytes_max, locked);
             }
         }
     }

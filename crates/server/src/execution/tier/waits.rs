@@ -158,7 +158,7 @@ pub(crate) async fn wait_for_values(
     } else if tier.is_read_hung.load(Ordering::Relaxed)
         && let CommandLookup::Command(id) = batch.scratch.group[index].lookup()
     {
-        batch.context().reject_or_abort(id, node.commands.info(id).flags, DISK_HUNG);
+        batch.context().reject_or_abort(id, DISK_HUNG);
         return Ok(true);
     }
     Ok(false)

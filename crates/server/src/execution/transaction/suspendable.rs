@@ -3,24 +3,22 @@
 
 use std::collections::BTreeMap;
 
-use slotward_commands::{CommandId, Flags};
+use slotward_commands::Flags;
 use slotward_keyspace::Locked;
-use slotward_resp::Args;
 use slotward_types::Slot;
 
 use super::{
-    Attempt, LockRequirements, Transaction, abort_after_failure, begin, end, execabort_error,
+    Attempt, Plan, Transaction, abort_after_failure, begin, check, end, execabort_error,
     reply_error,
 };
 use crate::execution::batch::Batch;
 use crate::execution::call::Exec;
 use crate::execution::conn::CloseReason;
 use crate::execution::locking;
+use crate::execution::pipeline::{Admitted, Request};
 use crate::execution::script::{self, ScriptLocks};
-use crate::execution::watched::WatchedKeys;
 use crate::execution::worker::Worker;
 use crate::platform::barrier::BarrierGuard;
-use crate::services::clients::mark;
 
 /// The replies of the scripts that were killed in an abandoned attempt, by position in the queue.
 type KilledScripts = BTreeMap<usize, Vec<u8>>;
@@ -29,11 +27,9 @@ type KilledScripts = BTreeMap<usize, Vec<u8>>;
 /// barrier action. The exclusive multi-slot lock plus all slots gives the same isolation.
 pub(super) async fn try_exec(
     batch: &mut Batch<'_>,
-    transaction: &Transaction,
-    watched: &WatchedKeys,
-    needs: &LockRequirements,
-    writes: bool,
+    plan: Plan<'_>,
 ) -> Result<Attempt, CloseReason> {
+    let Plan { transaction, watched, needs, .. } = plan;
     let worker = batch.worker;
     let node = &batch.worker.node;
     let all: Vec<Slot> = if needs.whole_keyspace { Slot::all().collect() } else { Vec::new() };
@@ -59,14 +55,6 @@ pub(super) async fn try_exec(
                 }
             };
         batch.refresh_admission()?;
-        if node.pause.blocks(writes) {
-            return Ok(Attempt::Retry);
-        }
-        // After an abandoned attempt, the transaction has ended and cannot be admitted again.
-        let is_open = batch.conn.client.has_flag(mark::MULTI);
-        if is_open && batch.context().lacks_values(transaction, &mut locks.locked) {
-            return Ok(Attempt::AdmitAgain);
-        }
         // Checked under the locks, because a function may have been replaced meanwhile.
         let is_speculative = !exclusive && !is_cluster && !keeps_to_its_keys(worker, transaction);
         // Undoing a write to a watched key would leave its watch dirty.
@@ -74,16 +62,16 @@ pub(super) async fn try_exec(
             exclusive = true;
             continue;
         }
+        let ready = match check(batch, plan, &mut locks.locked) {
+            Ok(ready) => ready,
+            Err(attempt) => return Ok(attempt),
+        };
         batch.context().begin_undo();
         if is_speculative {
             batch.context().begin_speculation();
         }
-        if !begin(batch, transaction, watched, needs, &mut locks.locked) {
-            batch.context().end_speculation();
-            batch.context().end_undo();
-            return Ok(Attempt::Done);
-        }
-        if run(batch, transaction, (locks, barrier_guard), &mut killed).await {
+        begin(batch, ready, transaction);
+        if run(batch, transaction, locks, barrier_guard, &mut killed).await {
             return Ok(Attempt::Done);
         }
         exclusive = true;
@@ -103,9 +91,11 @@ fn keeps_to_its_keys(worker: &Worker, transaction: &Transaction) -> bool {
 async fn run<'w>(
     batch: &mut Batch<'w>,
     transaction: &Transaction,
-    (mut locks, barrier_guard): (ScriptLocks, BarrierGuard<'w>),
+    mut locks: ScriptLocks,
+    barrier_guard: BarrierGuard<'w>,
     killed: &mut KilledScripts,
 ) -> bool {
+    let node = &batch.worker.node;
     let mut barrier_guard = Some(barrier_guard);
     for (index, (id, argv)) in transaction.commands().enumerate() {
         let mut context = batch.context();
@@ -113,31 +103,30 @@ async fn run<'w>(
             context.reply.raw(reply);
             continue;
         }
-        if context.reject_queued_if_denied(id, argv) {
-            continue;
-        }
-        let info = *context.node.commands.info(id);
+        let request = Request::new(node, id, argv);
+        let Some(admitted) = context.admit_queued(&request) else { continue };
         let start = context.reply.len();
-        if let Exec::Script(invocation) = info.exec {
-            let mut lent = Some(locks);
-            script::run_queued(batch, id, invocation, argv, &mut lent, &mut barrier_guard).await;
-            locks = lent.expect("a script returns its locks");
+        if matches!(request.info.exec, Exec::Script(_)) {
+            let mut passed = Some(locks);
+            script::run_queued(batch, &request, &mut passed, &mut barrier_guard).await;
+            locks = passed.expect("a script returns its locks");
             if let Some(speculation) = &mut batch.conn.speculation
                 && std::mem::take(&mut speculation.is_script_killed)
             {
                 killed.insert(index, batch.scratch.reply.as_bytes()[start..].to_vec());
             }
-        } else if matches!(info.exec, Exec::Module(_)) {
-            context.prepare_undo((id, &info), argv, &mut locks.locked);
-            locks =
-                Box::pin(script::module::run_locked(batch, id, argv, locks, &mut barrier_guard))
-                    .await;
+        } else if matches!(request.info.exec, Exec::Module(_)) {
+            context.prepare_undo(&request, &mut locks.locked);
+            if let Some(ready) = context.check_queued(admitted, &mut locks.locked) {
+                let run = script::module::run_locked(batch, ready, locks, &mut barrier_guard);
+                locks = Box::pin(run).await;
+            }
         } else {
-            if !context.prepare_command((id, &info), argv, &mut locks.locked) {
+            if !context.prepare_command(&request, &mut locks.locked) {
                 locks.exclusive = context.try_exclusive();
             }
             if !context.is_abandoned() {
-                run_command(batch, id, argv, &mut locks.locked, &mut barrier_guard).await;
+                run_command(batch, admitted, &mut locks.locked, &mut barrier_guard).await;
             }
         }
         if batch.context().is_abandoned() {
@@ -145,7 +134,7 @@ async fn run<'w>(
             drop(locks);
             return false;
         }
-        if abort_after_failure(batch, (&info, start), &mut locks.locked) {
+        if abort_after_failure(batch, request.info, start, &mut locks.locked) {
             drop(locks);
             return true;
         }
@@ -160,20 +149,17 @@ async fn run<'w>(
 /// Runs a queued command. If it may discover more slots, the multi-slot lock is held exclusively.
 async fn run_command<'w>(
     batch: &mut Batch<'w>,
-    id: CommandId,
-    argv: Args<'_>,
+    admitted: Admitted<'_>,
     locked: &mut Locked<'static>,
     barrier_guard: &mut Option<BarrierGuard<'w>>,
 ) {
     let worker = batch.worker;
     loop {
-        let start = batch.scratch.reply.len();
-        batch.context().run_queued(id, argv, locked);
+        batch.context().run_queued(admitted, locked);
         let needed_slots = batch.scratch.effects.take_needed_slots();
         if needed_slots.is_empty() {
             return;
         }
-        batch.scratch.reply.truncate(start);
         for slot in needed_slots {
             if !locked.holds(slot) {
                 locking::lock_one_more(worker, slot, barrier_guard, locked).await;

@@ -15,7 +15,7 @@ use slotward_resp::{Args, OwnedArgs};
 use slotward_types::{Slot, slot_of};
 
 use super::host::ModuleHost;
-use crate::execution::execute::ExecutionContext;
+use crate::execution::context::ExecutionContext;
 use crate::execution::pending_effects::PendingEffects;
 
 /// Values up to this size in memory are always logged whole.
@@ -31,7 +31,7 @@ pub(super) enum ValueChange {
 
 /// What a command has done so far.
 pub(super) struct Journal {
-    id: CommandId,
+    pub(super) id: CommandId,
     pub(super) command: &'static ModuleCommand,
     declared_keys: OnceCell<BTreeSet<Box<[u8]>>>,
     /// Each with whether its access was counted.

@@ -2,7 +2,6 @@
 
 use slotward_commands::{
     CommandId, CommandLookup, Databases, EventClass, Flags, IndirectAccess, KeyShape,
-    unmergeable_error,
 };
 use slotward_config::Settings;
 use slotward_keyspace::{Db, ExpiryPolicy, Key, Value, ValueRef};
@@ -11,10 +10,10 @@ use slotward_resp::{Args, OwnedArgs, Reply};
 use slotward_types::{ModuleValue, UnixMillis, slot_of};
 
 use super::effects::{Journal, ValueChange};
-use crate::execution::admission::OUT_OF_MEMORY;
-use crate::execution::call::{CommandInfo, Exec};
-use crate::execution::data_command::DataCall;
+use crate::execution::call::Exec;
+use crate::execution::pipeline::{Admitted, Check, ModuleCaller, Origin, Request, Stop};
 use crate::execution::script::host::{CallError, ScriptHost};
+use crate::node::Node;
 
 pub(super) struct ModuleHost<'a, 't> {
     pub(super) script: ScriptHost<'a, 't>,
@@ -30,6 +29,31 @@ impl From<CallError> for Refusal {
             CallError::Abandoned => unreachable!("a speculation ends before a module runs"),
         }
     }
+}
+
+impl From<Stop> for Refusal {
+    /// The API has error codes for some refusals. The others end the module's command.
+    fn from(stop: Stop) -> Refusal {
+        let code = match stop {
+            Stop::Reject(Check::Arity, _) => Some(libc::EINVAL),
+            Stop::Reject(Check::Permissions, _) => Some(libc::EACCES),
+            Stop::Reject(Check::Memory, _) => Some(libc::ENOSPC),
+            _ => None,
+        };
+        let text = stop.into_nested_error().into_owned();
+        match code {
+            Some(code) => Refusal::Rejected(code, text),
+            None => Refusal::Fatal(text),
+        }
+    }
+}
+
+/// A request for a command that the node has built itself.
+fn builtin<'r>(node: &'r Node, argv: Args<'r>) -> Request<'r> {
+    let CommandLookup::Command(id) = node.commands.find_logged(argv) else {
+        unreachable!("a built-in command")
+    };
+    Request::new(node, id, argv)
 }
 
 /// The part of a module's situation that follows from the settings.
@@ -91,59 +115,41 @@ impl ModuleHost<'_, '_> {
         Err(Refusal::Fatal("NOPERM No permissions to access a key".into()))
     }
 
-    /// Admits a write by a command that was not admitted as one.
+    fn as_caller(&self) -> ModuleCaller {
+        let ScriptHost { context, session } = &self.script;
+        ModuleCaller::new(self.journal.command, context.admission.is_replay(), session.read_only)
+    }
+
+    /// Admits an access to an open key.
+    fn admit_key_access<'r>(&mut self, request: &'r Request<'r>) -> Result<Admitted<'r>, Refusal> {
+        let admitted = self.script.context.admit(Origin::ModuleKey(self.as_caller()), request)?;
+        self.mark_if_write(request)?;
+        Ok(admitted)
+    }
+
+    /// Admits a direct change of a value, which has no command of its own.
     pub(super) fn check_write(&mut self) -> Result<(), Refusal> {
-        let ScriptHost { context, session } = &mut self.script;
-        let command = self.journal.command;
-        if context.admission.records_changes {
-            return Err(Refusal::Fatal(
-                unmergeable_error(&command.full_name.to_uppercase()).to_string(),
-            ));
-        }
-        if command.row.is_write() || context.admission.is_replay() {
-            return Ok(());
-        }
-        let refusal = if session.read_only {
-            Some("ERR Write commands are not allowed from read-only scripts.")
-        } else if context.node.pause.blocks(true) {
-            Some("TRYAGAIN Writes are paused")
-        } else {
-            context.admission.refusal(Flags::WRITE)
-        };
-        if let Some(text) = refusal {
-            return Err(Refusal::Fatal(text.into()));
-        }
-        Ok(session.mark_written()?)
+        let command = Request::new(self.script.context.node, self.journal.id, self.argv);
+        self.admit_key_access(&Request { flags: Flags::WRITE, ..command }).map(drop)
     }
 
-    fn is_out_of_memory(&self) -> bool {
-        let context = &self.script.context;
-        context.admission.limits_memory
-            && context.node.memory_counted() > context.admission.live.maxmemory
+    /// An enclosing script cannot be killed after a write that it did not know of.
+    fn mark_if_write(&mut self, request: &Request<'_>) -> Result<(), CallError> {
+        if request.writes() && !self.as_caller().is_admitted_write {
+            self.script.session.mark_written()?;
+        }
+        Ok(())
     }
 
-    fn builtin(&self, argv: Args<'_>) -> (CommandId, CommandInfo) {
-        let commands = &self.script.context.node.commands;
-        let CommandLookup::Command(id) = commands.find_logged(argv) else {
-            unreachable!("a built-in command")
-        };
-        (id, *commands.info(id))
-    }
-
-    /// The refusals of `Call` that the module may handle.
-    fn admit_call(
-        &mut self,
-        id: CommandId,
-        argv: Args<'_>,
+    /// The refusals that follow from the API, and from the options of the call.
+    fn check_call_options(
+        &self,
+        request: &Request<'_>,
         options: CallOptions,
     ) -> Result<(), Refusal> {
-        let node = self.script.context.node;
-        let registry = node.commands.registry();
-        let info = node.commands.info(id);
+        let Request { id, info, .. } = *request;
+        let registry = self.script.context.node.commands.registry();
         let name = registry.full_name(id);
-        if !info.arity.accepts(argv.len()) || matches!(info.exec, Exec::Container) {
-            return Err(Refusal::Rejected(libc::EINVAL, registry.arity_error(id).to_string()));
-        }
         let is_noscript = info.flags.contains(Flags::NOSCRIPT);
         if is_noscript && options.is_script {
             return Err(Refusal::Rejected(
@@ -165,42 +171,19 @@ impl ModuleHost<'_, '_> {
                 "ERR the module '{module}' called the command '{name}', which is not supported"
             )));
         }
-        if options.is_read_only && info.flags.contains(Flags::WRITE) {
+        if options.is_read_only && request.writes() {
             let text = format!("ERR Write command '{name}' was called while write is not allowed.");
             return Err(Refusal::Rejected(libc::ENOSPC, text));
-        }
-        if options.checks_memory && info.flags.contains(Flags::DENYOOM) && self.is_out_of_memory() {
-            return Err(Refusal::Rejected(libc::ENOSPC, OUT_OF_MEMORY.into()));
-        }
-        if options.checks_acl
-            && let Some(text) = self.script.context.denial_in_module(id, argv)
-        {
-            return Err(Refusal::Rejected(libc::EACCES, text));
         }
         Ok(())
     }
 
     /// The checks and records for a call that is about to run.
-    fn prepare_call(
-        &mut self,
-        id: CommandId,
-        info: &CommandInfo,
-        argv: Args<'_>,
-    ) -> Result<(), Refusal> {
-        let writes = info.flags.contains(Flags::WRITE);
-        if writes {
-            self.check_write()?;
-        }
+    fn prepare_call(&mut self, request: &Request<'_>) -> Result<(), Refusal> {
+        let Request { id, info, argv, .. } = *request;
+        let writes = request.writes();
+        self.mark_if_write(request)?;
         let context = &self.script.context;
-        if context.conn.proxy.is_some()
-            && let Some(error) = context.proxy_error_in_script(id)
-        {
-            return Err(Refusal::Fatal(error));
-        }
-        context
-            .check_atomic_budget(info.flags)
-            .and(context.check_script_effects(info.flags))
-            .map_err(CallError::from)?;
         // Such a command may read or move a value, which replicas must then already have.
         let may_use_values =
             writes && !(info.is_self_contained && matches!(info.shape, KeyShape::One(_)));
@@ -225,8 +208,7 @@ impl Host for ModuleHost<'_, '_> {
         }
         self.check_access(key, false)?;
         let touch: OwnedArgs = [b"TOUCH", key].into_iter().collect();
-        let (id, info) = self.builtin(touch.as_args());
-        self.script.lock_keys(id, &info, touch.as_args())?;
+        self.script.lock_keys(&builtin(self.script.context.node, touch.as_args()))?;
         self.journal.open_keys.insert(key.into(), touches);
         self.journal.slots.insert(slot_of(key));
         if touches {
@@ -288,28 +270,18 @@ impl Host for ModuleHost<'_, '_> {
     }
 
     fn apply(&mut self, argv: Args<'_>, reply: &mut Reply) -> Result<(), Refusal> {
-        let (id, info) = self.builtin(argv);
-        let Exec::Data(run) = info.exec else {
-            unreachable!("keys are accessed with data commands")
-        };
-        if info.flags.contains(Flags::WRITE) {
-            self.check_write()?;
+        let request = builtin(self.script.context.node, argv);
+        let admitted = self.admit_key_access(&request)?;
+        if request.writes() {
             self.check_access(&argv[1], true)?;
             self.journal.written_keys.insert(argv[1].into());
         }
         let ScriptHost { context, session } = &mut self.script;
         let mut context = context.with_reply(reply);
-        let data = DataCall {
-            id,
-            flags: info.flags,
-            run,
-            argv,
-            key: None,
-            slot: None,
-            actor: context.conn.client.id,
-        };
+        let ready = context.check_locked(admitted, &mut session.locks.locked)?;
+        // The module sends its own notifications, and the statistics count only its command.
         context.effects.set_event_mask(EventClass::NONE);
-        let outcome = context.call_and_propagate(&data, &mut session.locks.locked);
+        let outcome = context.execute(ready, &mut session.locks.locked).outcome;
         context.effects.set_event_mask(context.admission.live.data.notify);
         context
             .check_reply_limit(outcome)
@@ -334,15 +306,21 @@ impl Host for ModuleHost<'_, '_> {
                 return Err(Refusal::Rejected(libc::ENOENT, error.to_string()));
             }
         };
-        let info = *commands.info(id);
         if self.script.session.suspended_modules.is_empty() {
-            self.admit_call(id, argv, options)?;
+            let mut request = Request::new(self.script.context.node, id, argv);
+            self.check_call_options(&request, options)?;
+            // A dry run must not end the module's command, as a refused write would.
+            if options.is_dry_run {
+                request.flags = request.flags.without(Flags::WRITE);
+            }
+            let origin = Origin::Module(self.as_caller(), options);
+            let admitted = self.script.context.admit(origin, &request)?;
             if options.is_dry_run {
                 return Ok(());
             }
-            self.prepare_call(id, &info, argv)?;
+            self.prepare_call(&request)?;
             self.journal.call_start = self.effects().len();
-            self.script.execute(id, &info, argv, reply)?;
+            self.script.execute(admitted, reply)?;
         } else {
             self.script.run_module(id, argv, reply)?;
         }
@@ -388,7 +366,7 @@ impl Host for ModuleHost<'_, '_> {
             in_script: context.effects.is_scripted(),
             in_transaction: last_command
                 .is_some_and(|id| context.node.commands.info(id).flags.contains(Flags::RUNS_QUEUE)),
-            is_out_of_memory: self.is_out_of_memory(),
+            is_out_of_memory: context.is_above_maxmemory(),
             is_replayed: admission.is_replay(),
             is_loading: context.node.persistence.loading.is_active(),
             is_paused: context.node.pause.blocks(true),

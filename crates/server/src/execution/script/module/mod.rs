@@ -14,7 +14,6 @@ use std::time::Duration;
 use slotward_commands::{CmdError, CommandId, Flags};
 use slotward_modules::{Invocation, ModuleCommand};
 use slotward_resp::{Args, Reply};
-use slotward_types::Slot;
 
 use self::effects::Journal;
 use self::host::ModuleHost;
@@ -24,10 +23,9 @@ use super::host::{CallError, ScriptHost, ScriptLocks, Session};
 use super::running::{SavedConnState, wait_for_locks};
 use super::start::{acquire_locks, or_busy};
 use crate::execution::batch::Batch;
-use crate::execution::call::{CommandInfo, Exec};
+use crate::execution::call::Exec;
 use crate::execution::conn::CloseReason;
-use crate::execution::execute::{ExecutionContext, Flow, Wait};
-use crate::execution::prepare::PreparedCommand;
+use crate::execution::pipeline::{Completion, Origin, Ready, Request};
 use crate::node::Node;
 use crate::platform::barrier::BarrierGuard;
 use crate::platform::clock::Ticks;
@@ -51,33 +49,14 @@ pub(super) struct ModuleCall {
     started_at: Ticks,
 }
 
-impl ExecutionContext<'_> {
-    /// The checks before a client's command takes its locks.
-    pub(crate) fn admit_module(
-        &mut self,
-        id: CommandId,
-        info: &CommandInfo,
-        prepared: &PreparedCommand,
-    ) -> Flow {
-        if let Some(refusal) = self.admission(info.flags) {
-            return self.redirect_or_reject(id, info.flags, prepared, refusal);
-        }
-        Flow::Wait(
-            Self::pause_wait(self.node.pause.data_mode(), info.flags).unwrap_or(Wait::Module(id)),
-        )
-    }
-}
-
 /// Runs a client's command. Returns `false` if it must be admitted again.
 pub(crate) async fn run_parked(
     batch: &mut Batch<'_>,
-    id: CommandId,
-    argv: Args<'_>,
-    slots: &[Slot],
+    request: &Request<'_>,
 ) -> Result<bool, CloseReason> {
+    let Request { id, info, slots, .. } = *request;
     let worker = batch.worker;
     let node = &worker.node;
-    let info = *node.commands.info(id);
     let Exec::Module(command) = info.exec else {
         unreachable!("Wait::Module requires a module's command")
     };
@@ -90,47 +69,37 @@ pub(crate) async fn run_parked(
     let (barrier_guard, locks) =
         match or_busy(node, (!exclusive).then_some(slots), info.flags, acquire).await {
             Ok(acquired) => acquired,
-            Err(text) => return Ok(matches!(batch.context().reject(id, text), Flow::Next)),
+            Err(text) => return Ok(batch.context().reject(id, text).is_done()),
         };
     // Declared in this order, so that the slots are released before the barrier.
     let mut barrier_guard = Some(barrier_guard);
-    let mut locks = Some(locks);
+    let mut locks = locks;
     batch.refresh_admission()?;
     let mut context = batch.context();
-    let is_paused = ExecutionContext::pause_wait(node.pause.data_mode(), info.flags).is_some();
-    if is_paused || context.is_outdated() || context.admission.refusal(info.flags).is_some() {
-        return Ok(false);
+    let ready = context
+        .admit(Origin::Resumed, request)
+        .and_then(|admitted| context.check_locked(admitted, &mut locks.locked));
+    match ready {
+        Ok(ready) => drop(run_locked(batch, ready, locks, &mut barrier_guard).await),
+        Err(stop) => return Ok(context.reject_or_wait(id, stop).is_done()),
     }
-    if context.conn.needs_acl_check(id, argv) && context.reject_if_denied(id, info.flags, argv) {
-        return Ok(true);
-    }
-    if let Err(error) = context.route_script((id, argv, info.flags), slots, &mut locks) {
-        return Ok(matches!(context.reject(id, &error.to_string()), Flow::Next));
-    }
-    let mut locks = locks.expect("acquired above");
-    if node.tier().is_some()
-        && let Some(flow) = context.check_declared_values(id, argv, &mut locks.locked)
-    {
-        return Ok(matches!(flow, Flow::Next));
-    }
-    drop(run_locked(batch, id, argv, locks, &mut barrier_guard).await);
     Ok(true)
 }
 
 /// Runs a command under its own locks or those of a transaction, and returns them.
 pub(crate) async fn run_locked(
     batch: &mut Batch<'_>,
-    id: CommandId,
-    argv: Args<'_>,
+    ready: Ready<'_>,
     locks: ScriptLocks,
     barrier_guard: &mut Option<BarrierGuard<'_>>,
 ) -> ScriptLocks {
+    let Request { id, argv, .. } = *ready.request();
     let worker = batch.worker;
     let node = &worker.node;
     let mut context = batch.context();
     let mut session = Session::new(locks, *context.last_tick);
     session.note_local_keys(node, || context.keys_of(id, argv));
-    let saved = SavedConnState::begin(&mut context);
+    let saved = SavedConnState::begin(&mut context, ready);
     context.effects.set_scripted(false);
     let mut reply = Reply::new(Vec::new(), context.reply.protocol());
     let outcome = loop {
@@ -151,20 +120,15 @@ pub(crate) async fn run_locked(
     let start = context.reply.len();
     match outcome {
         Err(CallError::Refused(text)) => {
-            context.finish_command(id, start, Err(CmdError::Other(text)), argv)
+            let outcome = Err(CmdError::Other(text));
+            context.complete_nested(Completion { id, argv, reply_start: start, outcome });
         }
         _ => context.reply.raw(reply.as_bytes()),
     }
     context.conn.reply_mode = saved.reply_mode;
     if !saved.in_transaction {
-        context.append_script_effects(&session);
         context.suppress_reply(start);
-        if node.keyspace.has_ready()
-            && let Err(contended) = context.serve_blocked(&mut session.locks.locked)
-        {
-            context.conn.unserved_slots.extend(contended.ready);
-        }
-        node.tracking.flush();
+        context.commit(None, &mut session.locks.locked);
     }
     session.locks
 }

@@ -11,7 +11,7 @@ use slotward_types::Slot;
 use crate::execution::admission::Admission;
 use crate::execution::call::CommandResult;
 use crate::execution::conn::Conn;
-use crate::execution::execute::ExecutionContext;
+use crate::execution::context::ExecutionContext;
 use crate::execution::pending_effects::PendingEffects;
 use crate::execution::script::host::{CallError, ScriptHost, ScriptLocks, ScriptWait, Session};
 use crate::execution::worker::Worker;

@@ -1,0 +1,251 @@
+//! Where a command comes from, and the table of the checks that each origin omits.
+
+use slotward_modules::{CallOptions, ModuleCommand};
+
+use crate::execution::transaction::Transaction;
+
+/// The checks, in the order in which they run.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Check {
+    // In `admit`.
+    /// The number of arguments.
+    Arity,
+    /// Whether a transaction, a script or a module may contain the command.
+    Nesting,
+    /// Authentication and ACLs.
+    Permissions,
+    /// A subscribed RESP2 connection accepts only a few commands.
+    Subscriber,
+    /// A script has run for too long.
+    Busy,
+    /// Whether other regions can merge the write.
+    Mergeable,
+    /// A slow command waits for a pending barrier action.
+    Barrier,
+    /// Slot ownership, for a command that is queued or takes no locks beforehand.
+    Redirect,
+    /// A write waits while values are on their way from memory to disk.
+    FreeMemory,
+    /// Role, lease, loading, the region's role and persistence errors.
+    Role,
+    /// `maxmemory`. This is where keys are evicted.
+    Memory,
+    /// `CLIENT PAUSE`, a handover or a switch of regions.
+    Pause,
+
+    // In `check_locked`.
+    /// The role and the pause are still those of the admission.
+    Current,
+    /// Slot ownership, also of a slot that moves key by key.
+    Routing,
+    /// The memory that one transaction or script may use.
+    Budget,
+    /// A command on large values waits for a pending barrier action.
+    LargeKeys,
+    /// A write waits for a large value that a snapshot still refers to.
+    Snapshot,
+    /// The values of the keys are in memory.
+    Values,
+}
+
+/// Where a command comes from.
+#[derive(Clone, Copy)]
+pub(crate) enum Origin<'r> {
+    /// A client's data, node or module command.
+    Client,
+    /// The same command after it has waited for its locks, or for earlier replies to be sent.
+    Resumed,
+    /// A blocked client's command, run by the writer that has made its key ready.
+    Unblocked,
+    /// A proxy client's command at the entry node, which may forward it.
+    Forwarded,
+
+    /// A client's command that is being queued after `MULTI`.
+    Enqueue,
+    /// A whole transaction before it takes its locks.
+    Exec,
+    /// A whole transaction under its locks.
+    Transaction(&'r Transaction),
+    /// A command of a running transaction.
+    Queued,
+
+    /// A client's `EVAL` or `FCALL`, before its script is looked up.
+    Eval,
+    /// That script as a whole.
+    ScriptStart {
+        /// It has waited for its locks, and holds them.
+        was_parked: bool,
+    },
+    /// A whole script in a running transaction.
+    QueuedScript,
+    /// A command that a script calls, also under the debugger.
+    Script(ScriptCaller),
+
+    /// A command that a module calls.
+    Module(ModuleCaller, CallOptions),
+    /// A module's access to an open key.
+    ModuleKey(ModuleCaller),
+}
+
+/// The state of the script that calls a command.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct ScriptCaller {
+    /// It has promised not to write.
+    pub(crate) is_read_only: bool,
+    /// It has written, and so must not be stopped halfway.
+    pub(crate) has_written: bool,
+    /// `maxmemory` was exceeded at its start, and it has not declared `allow-oom`.
+    pub(crate) is_out_of_memory: bool,
+}
+
+/// The state of the module's command that calls a command or accesses a key.
+#[derive(Clone, Copy)]
+pub(crate) struct ModuleCaller {
+    /// Its full name.
+    pub(crate) name: &'static str,
+    /// It was admitted as a write, here or by the node that logged it.
+    pub(crate) is_admitted_write: bool,
+    /// A read-only script has called it.
+    pub(crate) is_read_only: bool,
+}
+
+impl ModuleCaller {
+    /// `is_replay` tells whether the command comes from a log.
+    pub(crate) fn new(
+        command: &'static ModuleCommand,
+        is_replay: bool,
+        is_read_only: bool,
+    ) -> Self {
+        let is_admitted_write = command.row.is_write() || is_replay;
+        ModuleCaller { name: &command.full_name, is_admitted_write, is_read_only }
+    }
+}
+
+/// Checks that an origin omits, and why.
+type Omission = (&'static [Check], &'static str);
+
+impl Origin<'_> {
+    /// Whether a command from here takes this check. Free if both are known at compile time.
+    #[inline(always)]
+    pub(crate) const fn runs(self, check: Check) -> bool {
+        self.omitted() & (1 << check as u32) == 0
+    }
+
+    /// The table. A check that is not listed for an origin runs.
+    #[inline(always)]
+    #[rustfmt::skip]
+    const fn omitted(self) -> u32 {
+        use Check::*;
+
+        const NOT_NESTED: Omission = (&[Nesting, Budget], "It is not part of a transaction, script or module");
+        const NOT_RUN_HERE: Omission =
+            (&[Current, Routing, LargeKeys, Snapshot, Values], "It takes no locks, and is admitted again before it runs");
+        const CLIENT_HAS_PASSED: Omission =
+            (&[Subscriber, Busy, Barrier, Redirect, FreeMemory], "The client's own command has passed these");
+        const CALLER_HOLDS_LOCKS: Omission =
+            (&[Current, LargeKeys, Snapshot], "The caller holds locks, and can neither give them up nor start again");
+        const LOCKS_ON_DEMAND: Omission =
+            (&[Routing, Values], "It locks slots on demand, and routes them and reads their values at that time");
+
+        match self {
+            Origin::Client => const { mask(&[NOT_NESTED]) },
+            Origin::Resumed => const { mask(&[
+                NOT_NESTED,
+                CLIENT_HAS_PASSED,
+                (&[Arity], "The arguments have not changed"),
+                (&[Memory], "It has made room before, and may now hold the only slot with keys to evict"),
+            ]) },
+            Origin::Unblocked => const { mask(&[
+                NOT_NESTED,
+                CLIENT_HAS_PASSED,
+                CALLER_HOLDS_LOCKS,
+                (&[Arity, Memory], "It passed these before it blocked, and only moves or removes elements"),
+                (&[Pause], "The writer has passed it, and no pause starts while the writer holds its locks"),
+                (&[Routing], "A change of ownership ends the wait with a redirect"),
+                (&[Values], "The ready key was just written, and its other keys are pinned in memory"),
+            ]) },
+            Origin::Forwarded => const { mask(&[
+                NOT_NESTED,
+                (&[Arity], "The proxy has checked it to find the keys"),
+                (&[Busy, Mergeable, Barrier, Redirect, FreeMemory, Role, Memory], "The node that has the keys decides"),
+                (&[Current, Routing, LargeKeys, Snapshot, Values], "The entry node accesses none of its own keys"),
+            ]) },
+
+            Origin::Enqueue => const { mask(&[
+                NOT_RUN_HERE,
+                (&[FreeMemory, Pause, Budget], "Queueing changes no data. These apply at `EXEC`"),
+            ]) },
+            Origin::Exec => const { mask(&[
+                NOT_NESTED,
+                NOT_RUN_HERE,
+                CLIENT_HAS_PASSED,
+                (&[Arity, Permissions, Mergeable], "Each command takes these, when it is queued and when it runs"),
+                (&[Role], "It follows under the locks, where a changed watched key takes precedence"),
+            ]) },
+            Origin::Transaction(_) => const { mask(&[
+                NOT_NESTED,
+                CLIENT_HAS_PASSED,
+                (&[Arity, Permissions, Mergeable], "Each command takes these, when it is queued and when it runs"),
+                (&[Memory, Snapshot], "It has made room and waited for snapshots before it took its locks"),
+                (&[LargeKeys], "`EXEC` is held back by its own past duration"),
+            ]) },
+            Origin::Queued => const { mask(&[
+                CLIENT_HAS_PASSED,
+                CALLER_HOLDS_LOCKS,
+                (&[Arity, Nesting], "It passed these when it was queued"),
+                (&[Role, Memory, Pause, Routing, Values], "The whole transaction has passed these"),
+            ]) },
+
+            Origin::Eval => const { mask(&[
+                NOT_NESTED,
+                NOT_RUN_HERE,
+                (&[Redirect, Role, Memory, Pause], "These depend on the script's flags: see `ScriptStart`"),
+            ]) },
+            Origin::ScriptStart { .. } => const { mask(&[
+                NOT_NESTED,
+                CLIENT_HAS_PASSED,
+                (&[Arity, Permissions, Mergeable], "`Eval` has passed these, and each call takes them again"),
+                (&[LargeKeys], "A script is held back by its own past duration"),
+            ]) },
+            Origin::QueuedScript => const { mask(&[
+                CLIENT_HAS_PASSED,
+                CALLER_HOLDS_LOCKS,
+                (&[Arity, Nesting, Permissions, Mergeable, Budget], "It has passed these as a queued command"),
+                (&[Pause, Routing, Values], "The whole transaction has passed these"),
+            ]) },
+            Origin::Script(_) => const { mask(&[
+                CLIENT_HAS_PASSED,
+                CALLER_HOLDS_LOCKS,
+                LOCKS_ON_DEMAND,
+                (&[Pause], "A script that may write has passed it, and no pause starts while the script runs"),
+            ]) },
+
+            Origin::Module(..) => const { mask(&[CLIENT_HAS_PASSED, CALLER_HOLDS_LOCKS, LOCKS_ON_DEMAND]) },
+            Origin::ModuleKey(_) => const { mask(&[
+                CLIENT_HAS_PASSED,
+                CALLER_HOLDS_LOCKS,
+                LOCKS_ON_DEMAND,
+                (&[Arity, Nesting], "The node has built the command"),
+                (&[Permissions], "The user has run no such command. The key is checked against their patterns"),
+                (&[Memory, Budget], "The API has no error for these. The module's command has passed them"),
+            ]) },
+        }
+    }
+}
+
+/// The bits of the omitted checks. Fails to compile if one has no reason, or two.
+const fn mask(mut omissions: &[Omission]) -> u32 {
+    let mut mask = 0;
+    while let [(checks, reason), later @ ..] = omissions {
+        assert!(!reason.is_empty(), "an omission needs a reason");
+        let mut checks = *checks;
+        while let [check, rest @ ..] = checks {
+            let bit = 1 << *check as u32;
+            assert!(mask & bit == 0, "a check is listed twice");
+            mask |= bit;
+            checks = rest;
+        }
+        omissions = later;
+    }
+    mask
+}
