@@ -8,6 +8,7 @@ use crate::arg::Arg;
 use crate::call::Call;
 use crate::error::CmdError;
 use crate::keys::{Access, KeySpec};
+use crate::proxy_policy::ProxyPolicy;
 use crate::secrets::Secrets;
 
 /// The metadata and handler of a command or subcommand.
@@ -33,6 +34,18 @@ pub struct Command {
     pub keys: &'static [KeySpec],
     /// When the handler looks at the values of its keys.
     pub value_use: ValueUse,
+    /// Whether a write may edit or move the old value. One that only replaces it, deletes it or changes
+    /// its TTL need not wait for a snapshot that still refers to it.
+    pub edits_values: bool,
+    /// Whether an option can make a `FAST` command remove any number of elements.
+    pub has_count: bool,
+    /// Whether the first argument becomes the connection's database.
+    pub selects_database: bool,
+    /// How a node command behaves inside a script or a module's command.
+    pub nesting: Nesting,
+    /// How a cluster's proxy port handles the command, unless that follows from its keys, group and
+    /// tips. A container's policy covers its subcommands.
+    pub proxy: Option<ProxyPolicy>,
     /// Other resources that the command accesses, such as channels and databases.
     pub scope: AccessScope,
     /// Arguments to redact.
@@ -71,6 +84,19 @@ pub enum ValueUse {
     If(fn(Args<'_>) -> bool),
 }
 
+/// How a node command behaves inside a script or a module's command.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Nesting {
+    /// It runs once. If it can wait and has no keys, all slots are locked for it.
+    Plain,
+    /// It has no effect outside its connection, so a script that calls it can run again.
+    Repeatable,
+    /// It visits only some slots, which a script locks as it reaches them.
+    LocksOnDemand,
+    /// A module may call it, although it is flagged `NOSCRIPT`.
+    ModulesOnly,
+}
+
 impl Command {
     /// Defaults for the fields that an entry omits.
     pub const BLANK: Command = Command {
@@ -82,6 +108,11 @@ impl Command {
         categories: &[],
         keys: &[],
         value_use: ValueUse::Always,
+        edits_values: true,
+        has_count: false,
+        selects_database: false,
+        nesting: Nesting::Plain,
+        proxy: None,
         scope: AccessScope::KEYS,
         secrets: Secrets::None,
         args: &[],

@@ -25,6 +25,7 @@ const RESTORE_ARGS: &[Arg] = &[
 
 const RESTORE: Command = Command {
     name: "restore",
+    edits_values: false,
     arity: Arity::AtLeast(4),
     flags: Flags::WRITE.union(Flags::DENYOOM),
     categories: &["dangerous"],

@@ -109,13 +109,15 @@ const NONDETERMINISTIC: &[&str] = &["nondeterministic_output"];
 
 /// Command table entries.
 pub(crate) const COMMANDS: &[Command] = &[
-    setter(
-        "expire",
-        "1.0.0",
-        "Sets the key's TTL in seconds.",
-        &[Arg::key("key"), Arg::integer("seconds"), CONDITION],
-        Run::Data(expire),
-        "> EXPIRE absent 10\n0\n> SET k v\nOK\n> EXPIRE k 10\n1\n> TTL k\n10\n> EXPIRE k 20 NX\n0\n\
+    Command {
+        edits_values: false,
+        ..setter(
+            "expire",
+            "1.0.0",
+            "Sets the key's TTL in seconds.",
+            &[Arg::key("key"), Arg::integer("seconds"), CONDITION],
+            Run::Data(expire),
+            "> EXPIRE absent 10\n0\n> SET k v\nOK\n> EXPIRE k 10\n1\n> TTL k\n10\n> EXPIRE k 20 NX\n0\n\
         > EXPIRE k 20 XX\n1\n> EXPIRE k 10 GT\n0\n> EXPIRE k 10 LT\n1\n> TTL k\n10\n\
         > EXPIRE k 5 NX XX\n\
         (error) ERR NX and XX, GT or LT options at the same time are not compatible\n\
@@ -124,32 +126,42 @@ pub(crate) const COMMANDS: &[Command] = &[
         > EXPIRE k 5 ZZ\n(error) ERR Unsupported option ZZ\n\
         > EXPIRE k 9223372036854775807\n(error) ERR invalid expire time in 'expire' command\n\
         > EXPIRE k -1\n1\n> EXISTS k\n0\n",
-    ),
-    setter(
-        "pexpire",
-        "2.6.0",
-        "Sets the key's TTL in milliseconds.",
-        &[Arg::key("key"), Arg::integer("milliseconds"), CONDITION],
-        Run::Data(pexpire),
-        "> SET k v\nOK\n> PEXPIRE k 1500\n1\n> PTTL k\n1500\n> TTL k\n2\n",
-    ),
-    setter(
-        "expireat",
-        "1.2.0",
-        "Sets the key's expiry time in Unix seconds.",
-        &[Arg::key("key"), Arg::unix_time("unix-time-seconds"), CONDITION],
-        Run::Data(expireat),
-        "> SET k v\nOK\n> EXPIREAT k 33177117420\n1\n> EXPIRETIME k\n33177117420\n\
+        )
+    },
+    Command {
+        edits_values: false,
+        ..setter(
+            "pexpire",
+            "2.6.0",
+            "Sets the key's TTL in milliseconds.",
+            &[Arg::key("key"), Arg::integer("milliseconds"), CONDITION],
+            Run::Data(pexpire),
+            "> SET k v\nOK\n> PEXPIRE k 1500\n1\n> PTTL k\n1500\n> TTL k\n2\n",
+        )
+    },
+    Command {
+        edits_values: false,
+        ..setter(
+            "expireat",
+            "1.2.0",
+            "Sets the key's expiry time in Unix seconds.",
+            &[Arg::key("key"), Arg::unix_time("unix-time-seconds"), CONDITION],
+            Run::Data(expireat),
+            "> SET k v\nOK\n> EXPIREAT k 33177117420\n1\n> EXPIRETIME k\n33177117420\n\
         > EXPIREAT k 1\n1\n> EXISTS k\n0\n",
-    ),
-    setter(
-        "pexpireat",
-        "2.6.0",
-        "Sets the key's expiry time in Unix milliseconds.",
-        &[Arg::key("key"), Arg::unix_time("unix-time-milliseconds"), CONDITION],
-        Run::Data(pexpireat),
-        "> SET k v\nOK\n> PEXPIREAT k 33177117420000\n1\n> PEXPIRETIME k\n33177117420000\n",
-    ),
+        )
+    },
+    Command {
+        edits_values: false,
+        ..setter(
+            "pexpireat",
+            "2.6.0",
+            "Sets the key's expiry time in Unix milliseconds.",
+            &[Arg::key("key"), Arg::unix_time("unix-time-milliseconds"), CONDITION],
+            Run::Data(pexpireat),
+            "> SET k v\nOK\n> PEXPIREAT k 33177117420000\n1\n> PEXPIRETIME k\n33177117420000\n",
+        )
+    },
     getter(
         "ttl",
         "1.0.0",
@@ -185,6 +197,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     ),
     Command {
         name: "persist",
+        edits_values: false,
         arity: Arity::Exactly(2),
         flags: Flags::WRITE.union(Flags::FAST),
         keys: &[KeySpec::at(1, Access::CHANGE)],

@@ -22,6 +22,7 @@ const SHARD_SUM: &[&str] = &["request_policy:multi_shard", "response_policy:agg_
 pub(crate) const COMMANDS: &[Command] = &[
     Command {
         name: "del",
+        edits_values: false,
         arity: Arity::AtLeast(2),
         flags: Flags::WRITE.union(Flags::USUALLY_FAST),
         keys: &[KeySpec::from(1, Access::REMOVE)],
@@ -38,6 +39,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     },
     Command {
         name: "unlink",
+        edits_values: false,
         arity: Arity::AtLeast(2),
         flags: Flags::WRITE.union(Flags::FAST),
         keys: &[KeySpec::from(1, Access::REMOVE)],
@@ -125,6 +127,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     },
     Command {
         name: "copy",
+        edits_values: false,
         arity: Arity::AtLeast(3),
         flags: Flags::WRITE.union(Flags::DENYOOM),
         keys: &[KeySpec::at(1, Access::READ), KeySpec::at(2, Access::OVERWRITE)],

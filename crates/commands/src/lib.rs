@@ -38,6 +38,7 @@ mod lcs;
 mod list;
 mod member_ttl;
 
+mod proxy_policy;
 mod random;
 #[cfg(test)]
 mod random_tests;
@@ -68,6 +69,7 @@ pub use audit::{AuditAction, AuditClient, AuditLine, AuditRepeats};
 pub use blocking::WaitFor;
 pub use call::{Call, IndirectAccess};
 pub use changes::{Changes, KeyChange};
+pub use command::Nesting;
 pub use command::{ACL_CATEGORIES, Arity, Command, Deprecated, Flags, Group, Run, ValueUse};
 pub use digest::{
     Digest, DigestScope, digest_content, digest_entry, digest_slot, digest_table, digest_value,
@@ -82,6 +84,7 @@ pub use introspect::{
 pub use json::read::reply_json;
 pub use keys::{Access, BeginSearch, FindKeys, KeySpec};
 pub use number::{Decimal, format_decimal, parse_double, parse_integer};
+pub use proxy_policy::{ProxyPolicy, ReplyMerge};
 pub use random::Random;
 pub use registry::{CommandId, CommandLookup, KeyShape, KeysError, Registry, category};
 pub use secrets::Secrets;

@@ -87,6 +87,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         script: "> RPUSH l a b c d\n4\n> LPOP l\na\n> LPOP l 2\n1) b\n2) c\n> LPOP l 5\n1) d\n\
             > LPOP l\n(nil)\n> LPOP l 1\n(nil)\n> LPOP l -1\n\
             (error) ERR value is out of range, must be positive\n",
+        has_count: true,
         ..list_command("lpop", Arity::AtLeast(2), WRITE_FAST)
     },
     Command {
@@ -98,6 +99,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         history: &[("6.2.0", "A count.")],
         run: Run::Data(rpop),
         script: "> RPUSH l a b c\n3\n> RPOP l 2\n1) c\n2) b\n> RPOP l\na\n> EXISTS l\n0\n",
+        has_count: true,
         ..list_command("rpop", Arity::AtLeast(2), WRITE_FAST)
     },
     Command {

@@ -123,6 +123,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         script: "> SADD s a\n1\n> SPOP s 0\n(empty array)\n> SPOP s\na\n> SPOP s\n(nil)\n> SPOP s 1\n\
             (empty array)\n> SADD s a\n1\n> SPOP s 5\n1) a\n> EXISTS s\n0\n> SPOP s -1\n\
             (error) ERR value is out of range, must be positive\n",
+        has_count: true,
         ..set_command("spop", Arity::AtLeast(2), WRITE_FAST)
     },
     Command {

@@ -120,6 +120,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         merge: Merge::Always,
         run: Run::Data(getset),
         script: "> GETSET k a\n(nil)\n> GETSET k b\na\n",
+        edits_values: false,
         ..string_command("getset", Arity::Exactly(3), WRITE_OOM_FAST)
     },
     Command {
@@ -155,6 +156,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         script: "> SET k a\nOK\n> GETEX k EX 50\na\n> TTL k\n50\n> GETEX k PERSIST\na\n\
             > TTL k\n-1\n> GETEX k PXAT 1\na\n> GET k\n(nil)\n> GETEX k KEEPTTL\n\
             (error) ERR syntax error\n",
+        edits_values: false,
         ..string_command("getex", Arity::AtLeast(2), Flags::WRITE.union(Flags::FAST))
     },
     Command {
@@ -167,6 +169,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         run: Run::Data(setnx),
         script: "> SETNX k a\n1\n> SETNX k b\n0\n> GET k\na\n",
         value_use: ValueUse::Never,
+        edits_values: false,
         ..string_command("setnx", Arity::Exactly(3), WRITE_OOM_FAST)
     },
     Command {
@@ -180,6 +183,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         script: "> SETEX k 10 a\nOK\n> TTL k\n10\n> SETEX k 0 a\n\
             (error) ERR invalid expire time in 'setex' command\n",
         value_use: ValueUse::Never,
+        edits_values: false,
         ..string_command("setex", Arity::Exactly(4), WRITE_OOM)
     },
     Command {
@@ -193,6 +197,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         script: "> PSETEX k 10000 a\nOK\n> PTTL k\n10000\n> PSETEX k -1 a\n\
             (error) ERR invalid expire time in 'psetex' command\n",
         value_use: ValueUse::Never,
+        edits_values: false,
         ..string_command("psetex", Arity::Exactly(4), WRITE_OOM)
     },
     Command {
@@ -207,6 +212,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         script: "> MSET a 1 b 2\nOK\n> MGET a b\n1) 1\n2) 2\n> MSET a 1 b\n\
             (error) ERR wrong number of arguments for 'mset' command\n",
         value_use: ValueUse::Never,
+        edits_values: false,
         ..string_command("mset", Arity::AtLeast(3), WRITE_OOM)
     },
     Command {
@@ -219,6 +225,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         run: Run::Data(msetnx),
         script: "> MSETNX a 1 b 2\n1\n> MSETNX b 3 c 4\n0\n> MGET a b c\n1) 1\n2) 2\n3) (nil)\n",
         value_use: ValueUse::Never,
+        edits_values: false,
         ..string_command("msetnx", Arity::AtLeast(3), WRITE_OOM)
     },
     Command {

@@ -363,6 +363,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         script: "> ZADD z 1 a 2 b 3 c\n3\n> ZPOPMIN z\n1) a\n2) 1\n> ZPOPMIN z 5\n1) b\n2) 2\n3) c\n\
             4) 3\n> EXISTS z\n0\n> ZPOPMIN z\n(empty array)\n> ZPOPMIN z -1\n\
             (error) ERR value is out of range, must be positive\n",
+        has_count: true,
         ..zset_command("zpopmin", Arity::AtLeast(2), WRITE_FAST)
     },
     Command {
@@ -374,6 +375,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         merge: Merge::Always,
         run: Run::Data(pop::zpopmax),
         script: "> ZADD z 1 a 2 b 3 c\n3\n> ZPOPMAX z\n1) c\n2) 3\n> ZPOPMAX z 0\n(empty array)\n",
+        has_count: true,
         ..zset_command("zpopmax", Arity::AtLeast(2), WRITE_FAST)
     },
     Command {

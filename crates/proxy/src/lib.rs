@@ -13,11 +13,11 @@ mod policy;
 mod rejection;
 mod split;
 
-pub use merge::Merge;
 pub use pipeline::{BEGIN_TRANSACTION, LinkFailure, Pipeline, Segment, SegmentReplies, Target};
 pub use policy::{
-    CROSS_SLOT, CROSS_SLOT_TRANSACTION, CURSOR_COUNTER_BITS, Policy, cursor_prefix,
-    is_notification_channel,
+    CROSS_SLOT, CROSS_SLOT_TRANSACTION, CURSOR_COUNTER_BITS, cursor_prefix,
+    is_notification_channel, policy_of,
 };
 pub use rejection::Rejection;
+pub use slotward_commands::{ProxyPolicy as Policy, ReplyMerge as Merge};
 pub use split::SplitTransaction;

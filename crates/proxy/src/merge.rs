@@ -2,55 +2,37 @@
 
 use slotward_resp::{Reply, ReplyScanner, Value, decode_value};
 
+use crate::Merge;
 use crate::rejection::split_at_byte;
 
 pub(crate) const UNKNOWN_FORMAT: &str = "ERR Another node sent a reply in an unknown format";
 
-/// How several replies become one. Except with `OneSucceeded`, any error is the result.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Merge {
-    /// The first reply.
-    AllSucceeded,
-    /// The first reply that is not an error.
-    OneSucceeded,
-    /// The sum of integers.
-    Sum,
-    /// The minimum of integers, or of each position in arrays of integers.
-    Min,
-    /// An array with one element per key, in the order of the arguments.
-    ByKey,
+/// Appends the merged reply. `key_parts` has the index of each key's part.
+pub(crate) fn write_merged(merge: Merge, parts: &[&[u8]], key_parts: &[u16], out: &mut Reply) {
+    let start = out.len();
+    if try_write(merge, parts, key_parts, out).is_none() {
+        out.truncate(start);
+        out.error(UNKNOWN_FORMAT);
+    }
 }
 
-impl Merge {
-    /// Appends the merged reply. `key_parts` has the index of each key's part.
-    pub(crate) fn write(self, parts: &[&[u8]], key_parts: &[u16], out: &mut Reply) {
-        let start = out.len();
-        if self.try_write(parts, key_parts, out).is_none() {
-            out.truncate(start);
-            out.error(UNKNOWN_FORMAT);
+fn try_write(merge: Merge, parts: &[&[u8]], key_parts: &[u16], out: &mut Reply) -> Option<()> {
+    let is_error = |part: &[u8]| part.starts_with(b"-");
+    let mut values = parts.iter().map(|part| Some(decode_value(part).ok()??.0));
+    match (merge, parts.iter().find(|part| is_error(part))) {
+        (Merge::OneSucceeded, _) => {
+            let rank = |part: &[u8]| (is_error(part), part.starts_with(b"-NOTBUSY"));
+            out.raw(parts.iter().min_by_key(|part| rank(part))?);
         }
-    }
-
-    fn try_write(self, parts: &[&[u8]], key_parts: &[u16], out: &mut Reply) -> Option<()> {
-        let is_error = |part: &[u8]| part.starts_with(b"-");
-        let mut values = parts.iter().map(|part| Some(decode_value(part).ok()??.0));
-        match (self, parts.iter().find(|part| is_error(part))) {
-            (Merge::OneSucceeded, _) => {
-                let rank = |part: &[u8]| (is_error(part), part.starts_with(b"-NOTBUSY"));
-                out.raw(parts.iter().min_by_key(|part| rank(part))?);
-            }
-            (_, Some(error)) => out.raw(error),
-            (Merge::AllSucceeded, None) => out.raw(parts.first()?),
-            (Merge::Sum, None) => {
-                out.integer(
-                    values.try_fold(0i64, |sum, value| sum.checked_add(value?.as_integer()?))?,
-                );
-            }
-            (Merge::Min, None) => write_min(&values.collect::<Option<Vec<_>>>()?, out)?,
-            (Merge::ByKey, None) => write_by_key(parts, key_parts, out)?,
+        (_, Some(error)) => out.raw(error),
+        (Merge::AllSucceeded, None) => out.raw(parts.first()?),
+        (Merge::Sum, None) => {
+            out.integer(values.try_fold(0i64, |sum, value| sum.checked_add(value?.as_integer()?))?);
         }
-        Some(())
+        (Merge::Min, None) => write_min(&values.collect::<Option<Vec<_>>>()?, out)?,
+        (Merge::ByKey, None) => write_by_key(parts, key_parts, out)?,
     }
+    Some(())
 }
 
 fn write_min(values: &[Value], out: &mut Reply) -> Option<()> {
@@ -108,7 +90,7 @@ mod tests {
             ),
         ] {
             let (parts, mut out) = (parts.map(|part| part.replace('|', "\r\n")), Reply::default());
-            merge.write(&parts.each_ref().map(String::as_bytes), &[0, 1, 0], &mut out);
+            write_merged(merge, &parts.each_ref().map(String::as_bytes), &[0, 1, 0], &mut out);
             assert_eq!(
                 out.as_bytes(),
                 want.replace('|', "\r\n").as_bytes(),

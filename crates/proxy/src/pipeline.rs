@@ -15,6 +15,7 @@ use slotward_resp::{Args, Reply, encode_command};
 use slotward_topology::ShardId;
 use slotward_types::{NodeId, Slot};
 
+use crate::merge::write_merged;
 use crate::split::{self, ABORTED, Placement, SplitTransaction};
 use crate::{Merge, Rejection};
 
@@ -515,7 +516,12 @@ impl Pipeline {
                         .iter()
                         .filter_map(Request::reply)
                         .filter(|reply| !reply.is_empty());
-                    command.merge.write(&parts.collect::<Vec<_>>(), &command.key_parts, out);
+                    write_merged(
+                        command.merge,
+                        &parts.collect::<Vec<_>>(),
+                        &command.key_parts,
+                        out,
+                    );
                 }
             }
             requests.iter_mut().for_each(|request| request.state = State::Done(Bytes::new()));

@@ -8,6 +8,7 @@ use slotward_resp::{Args, Reply, encode_command};
 use slotward_types::{Slot, slot_of};
 
 use crate::Merge;
+use crate::merge::write_merged;
 use crate::merge::{UNKNOWN_FORMAT, array_body, take_element};
 
 /// The start of the reply to an `EXEC` that ran nothing. The cause follows.
@@ -139,7 +140,7 @@ pub(crate) fn write_results(placements: &[Placement], replies: &[&[u8]], out: &m
         let results: Vec<_> =
             placement.parts.iter().map(|index| parts[*index].take_next()).collect();
         match results.iter().map(Option::as_deref).collect::<Option<Vec<_>>>() {
-            Some(results) => placement.merge.write(&results, &placement.key_parts, out),
+            Some(results) => write_merged(placement.merge, &results, &placement.key_parts, out),
             None => out.error(UNKNOWN_FORMAT),
         }
     }

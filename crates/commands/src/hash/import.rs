@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use slotward_keyspace::{Db, Hash, Key, Value};
 
 use super::{WRITE_OOM, hash_command};
+use crate::ProxyPolicy;
 use crate::active::Merge;
 use crate::arg::Arg;
 use crate::call::Call;
@@ -82,6 +83,7 @@ const HIMPORT: Command = Command {
             ..hash_command("discardall", Arity::Exactly(2), Flags::NONE)
         },
     ],
+    proxy: Some(ProxyPolicy::Unsupported),
     ..hash_command("himport", Arity::AtLeast(2), Flags::NONE)
 };
 

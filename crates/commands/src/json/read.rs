@@ -11,6 +11,8 @@ use super::{
     KEY, KEY_AND_PATH, PATH, READ, READ_KEY, check_reply_size, find, json_command, path_not_found,
     path_text, utf_8,
 };
+use crate::ProxyPolicy;
+use crate::ReplyMerge;
 use crate::arg::Arg;
 use crate::call::Call;
 use crate::command::{Arity, Command, Deprecated};
@@ -44,6 +46,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         summary: "Returns the values at a path in several documents.",
         complexity: "O(N) with the sizes of the documents.",
         script: "> JSON.SET {d}1 $ '{\"a\":1}'\nOK\n> JSON.MGET {d}1 {d}2 $.a\n1) [1]\n2) (nil)\n",
+        proxy: Some(ProxyPolicy::Split(ReplyMerge::ByKey)),
         ..json_command("json.mget", Arity::AtLeast(3), READ, mget)
     },
     Command {

@@ -12,6 +12,8 @@ use super::{
     ADD_KEY, CHANGE_KEY, KEY, NO_SUCH_KEY, WRITE, WRONG_TYPE, find_keyword, range, sample_time,
     sample_value, series_command,
 };
+use crate::ProxyPolicy;
+use crate::ReplyMerge;
 use crate::arg::Arg;
 use crate::call::{Call, IndirectAccess};
 use crate::command::{Arity, Command, Flags};
@@ -87,6 +89,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         script: "> TS.CREATE {t}1\nOK\n> TS.CREATE {t}2\nOK\n> TS.MADD {t}1 1 10 {t}2 1 20 {t}3 1 30\n1) 1\n2) 1\n\
             3) (error) ERR TSDB: the key is not a TSDB key\n> TS.MADD {t}1 * 1 {t}2 5 x\n1) 1700000000000\n\
             2) (error) ERR TSDB: invalid value\n> TS.GET {t}2\n1) 1\n2) 20\n",
+        proxy: Some(ProxyPolicy::Split(ReplyMerge::ByKey)),
         ..series_command("ts.madd", Arity::AtLeast(4), WRITE, madd)
     },
     Command {

@@ -98,6 +98,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             1700000000000-0\n> XADD s MAXLEN = 2 * name Di\n1700000000000-1\n> XLEN s\n2\n\
             > XADD s 5 name Eve\n(error) ERR The ID specified in XADD is equal or smaller than the \
             target stream top item\n> XADD absent NOMKSTREAM * name Flo\n(nil)\n",
+        has_count: true,
         ..stream_command("xadd", Arity::AtLeast(5), WRITE_OOM_FAST, add::xadd)
     },
     Command {
@@ -450,6 +451,7 @@ pub(crate) const GROUP_COMMANDS: &[Command] = &[
             > XREADGROUP GROUP g ann COUNT 2 STREAMS s >\n1) 1) s\n   2) 1) 1) 1-0\n         \
             2) 1) f\n            2) a\n      2) 1) 2-0\n         2) 1) f\n            2) b\n\
             > XDEL s 1\n1\n> XAUTOCLAIM s g bob 0 - JUSTID\n1) 0-0\n2) 1) 2-0\n3) 1) 1-0\n",
+        has_count: true,
         ..stream_command("xautoclaim", Arity::AtLeast(6), WRITE_FAST, claim::xautoclaim)
     },
     Command {

@@ -47,6 +47,7 @@ pub(crate) const COMMANDS: &[Command] = &[Command {
         > MSETEX 0 {k}b 3\n(error) ERR invalid numkeys value\n\
         > MSETEX 1 {k}b 3 NX XX\n(error) ERR syntax error\n",
     value_use: ValueUse::Never,
+    edits_values: false,
     ..string_command("msetex", Arity::AtLeast(4), WRITE_OOM)
 }];
 

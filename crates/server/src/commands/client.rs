@@ -1,5 +1,6 @@
 //! `CLIENT`: inspects, configures and closes connections.
 
+use slotward_commands::ProxyPolicy;
 use slotward_commands::{Arg, CmdError, Command, CommandId, Flags, Group};
 use slotward_types::Millis;
 
@@ -223,14 +224,17 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
             Handler::Immediate(tracking::trackinginfo),
         ),
         NodeCommand::new(
-            subcommand(
-                "tracking",
-                -3,
-                NODE,
-                "6.0.0",
-                "Enables or disables invalidation messages for client-side caching.",
-                TRACKING,
-            ),
+            Command {
+                proxy: Some(ProxyPolicy::UnsupportedMode),
+                ..subcommand(
+                    "tracking",
+                    -3,
+                    NODE,
+                    "6.0.0",
+                    "Enables or disables invalidation messages for client-side caching.",
+                    TRACKING,
+                )
+            },
             Handler::Immediate(tracking::tracking),
         ),
         NodeCommand::new(

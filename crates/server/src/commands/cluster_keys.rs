@@ -2,7 +2,7 @@
 //!
 //! They are fan-out queries, which cover each slot exactly once even while slots move.
 
-use slotward_commands::{CmdError, CommandId};
+use slotward_commands::CmdError;
 use slotward_resp::{Args, OwnedArgs, Reply, decode_value};
 use slotward_topology::SlotRanges;
 use slotward_types::{Slot, slot_of};
@@ -60,46 +60,37 @@ pub(super) struct KeysPart {
     next: Option<Cursor>,
 }
 
-impl NodeCall<'_> {
-    /// Runs a command with [`slotward_proxy::Policy::Keyspace`].
-    pub(crate) async fn query_cluster_keys(&mut self, id: CommandId) -> CommandResult {
-        let argv = self.argv;
-        let all = SlotRanges::full();
-        match self.node.commands.registry().command(id).name {
-            "dbsize" => {
-                let parts = query(self, [&b"COUNT"[..]], all).await?;
-                self.reply.integer(parts.iter().map(|part| part.found.keys_visited as i64).sum());
-            }
-            "randomkey" => {
-                let mut parts = query(self, [&b"RANDOM"[..]], all).await?;
-                parts.retain(|part| !part.found.keys.is_empty());
-                // Each shard counts as much as it has keys.
-                let total: usize = parts.iter().map(|part| part.found.keys_visited).sum();
-                let (rank, mut end) =
-                    (self.worker.random.borrow_mut().below(total.max(1) as u64), 0);
-                let chosen = parts.iter().find(|part| {
-                    end += part.found.keys_visited as u64;
-                    rank < end
-                });
-                self.reply.bulk_or_null(chosen.map(|part| part.found.keys[0].as_slice()));
-            }
-            "keys" => {
-                let count = i64::MAX.to_string();
-                let keys = keys_of(
-                    query(
-                        self,
-                        [&b"SCAN"[..], b"0", b"MATCH", &argv[1], b"COUNT", count.as_bytes()],
-                        all,
-                    )
-                    .await?,
-                );
-                self.reply.array(keys.len());
-                keys.iter().for_each(|key| self.reply.bulk(key));
-            }
-            _ => scan_cluster(self).await?,
-        }
-        Ok(())
-    }
+/// `DBSIZE` over all shards.
+pub(super) async fn dbsize(call: &mut NodeCall<'_>) -> CommandResult {
+    let parts = query(call, [&b"COUNT"[..]], SlotRanges::full()).await?;
+    call.reply.integer(parts.iter().map(|part| part.found.keys_visited as i64).sum());
+    Ok(())
+}
+
+/// `RANDOMKEY` over all shards. Each counts as much as it has keys.
+pub(super) async fn randomkey(call: &mut NodeCall<'_>) -> CommandResult {
+    let mut parts = query(call, [&b"RANDOM"[..]], SlotRanges::full()).await?;
+    parts.retain(|part| !part.found.keys.is_empty());
+    let total: usize = parts.iter().map(|part| part.found.keys_visited).sum();
+    let rank = call.worker.random.borrow_mut().below(total.max(1) as u64);
+    let mut end = 0;
+    let chosen = parts.iter().find(|part| {
+        end += part.found.keys_visited as u64;
+        rank < end
+    });
+    call.reply.bulk_or_null(chosen.map(|part| part.found.keys[0].as_slice()));
+    Ok(())
+}
+
+/// `KEYS` over all shards.
+pub(super) async fn keys(call: &mut NodeCall<'_>) -> CommandResult {
+    let argv = call.argv;
+    let count = i64::MAX.to_string();
+    let request = [&b"SCAN"[..], b"0", b"MATCH", &argv[1], b"COUNT", count.as_bytes()];
+    let keys = keys_of(query(call, request, SlotRanges::full()).await?);
+    call.reply.array(keys.len());
+    keys.iter().for_each(|key| call.reply.bulk(key));
+    Ok(())
 }
 
 async fn query<'a>(
@@ -116,7 +107,7 @@ fn keys_of(parts: Vec<KeysPart>) -> Vec<Vec<u8>> {
 }
 
 /// Scans one shard's range of slots after another, until enough keys have been examined.
-async fn scan_cluster(call: &mut NodeCall<'_>) -> CommandResult {
+pub(super) async fn scan(call: &mut NodeCall<'_>) -> CommandResult {
     let argv = call.argv;
     let mut next = Some(Cursor::decode(scan::parse_cursor(&argv[1])?));
     let count = ScanOptions::parse(argv, false)?.count;

@@ -4,6 +4,7 @@ use std::fs;
 use std::io;
 use std::path::Path;
 
+use slotward_commands::Nesting;
 use slotward_commands::{Arg, CmdError, Command, Group, Secrets};
 use slotward_config::{bytes_of, text_of};
 
@@ -24,6 +25,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
         NodeCommand::new(
             Command {
                 args: &[Arg::pattern("parameter").multiple()],
+                nesting: Nesting::ModulesOnly,
                 ..row(
                     "get",
                     -3,
@@ -40,6 +42,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
                 args: &[Arg::block("data", &[Arg::string("parameter"), Arg::string("value")])
                     .multiple()],
                 secrets: Secrets::ValuesOf(2, is_secret),
+                nesting: Nesting::ModulesOnly,
                 ..row(
                     "set",
                     -4,

@@ -1,5 +1,7 @@
 //! Connection commands: authentication, protocol negotiation and database selection.
 
+use slotward_commands::Nesting;
+use slotward_commands::ProxyPolicy;
 use slotward_commands::{AccessScope, Arg, CmdError, Databases, Flags, Group, Secrets};
 use slotward_keyspace::DbIndex;
 use slotward_resp::Protocol;
@@ -21,6 +23,8 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
     NodeCommand::new(
         slotward_commands::Command {
             args: &[Arg::string("message").optional()],
+            proxy: Some(ProxyPolicy::Anywhere),
+            nesting: Nesting::Repeatable,
             ..row(
                 "ping",
                 -1,
@@ -36,6 +40,8 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
     NodeCommand::new(
         slotward_commands::Command {
             args: &[Arg::string("message")],
+            proxy: Some(ProxyPolicy::Anywhere),
+            nesting: Nesting::Repeatable,
             ..row(
                 "echo",
                 2,
@@ -73,6 +79,8 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
         slotward_commands::Command {
             scope: AccessScope::databases(Databases::At(&[1])),
             args: &[Arg::integer("index")],
+            nesting: Nesting::Repeatable,
+            selects_database: true,
             ..row(
                 "select",
                 2,

@@ -3,10 +3,14 @@
 
 use std::iter::once;
 
+use slotward_commands::Nesting;
+use slotward_commands::ProxyPolicy;
+use slotward_commands::ReplyMerge;
 use slotward_commands::{AccessScope, Arg, CmdError, Command, Databases, Flags, Group};
 use slotward_keyspace::{Db, DbIndex, DbSet, Locked};
 use slotward_types::{Slot, glob_match};
 
+use super::cluster_keys;
 use super::{db_index, row};
 use crate::execution::call::{CommandResult, Handler, HandlerFuture, NodeCall, NodeCommand};
 use crate::node::Node;
@@ -36,7 +40,8 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
             .with_tips(&["request_policy:all_shards", "response_policy:agg_sum"])
         },
         Handler::Immediate(dbsize),
-    ),
+    )
+    .across_shards(|call| Box::pin(cluster_keys::dbsize(call))),
     NodeCommand::new(
         Command {
             categories: &["dangerous"],
@@ -53,29 +58,35 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
             .with_tips(&["request_policy:all_shards", "nondeterministic_output_order"])
         },
         Handler::Async(keys),
-    ),
+    )
+    .across_shards(|call| Box::pin(cluster_keys::keys(call))),
     NodeCommand::new(
-        row(
-            "randomkey",
-            1,
-            Flags::READ.union(Flags::TOUCHES_ARBITRARY_KEYS),
-            Group::Generic,
-            "1.0.0",
-            "Returns a random key.",
-        )
+        Command {
+            nesting: Nesting::LocksOnDemand,
+            ..row(
+                "randomkey",
+                1,
+                Flags::READ.union(Flags::TOUCHES_ARBITRARY_KEYS),
+                Group::Generic,
+                "1.0.0",
+                "Returns a random key.",
+            )
+        }
         .with_tips(&[
             "request_policy:all_shards",
             "response_policy:special",
             "nondeterministic_output",
         ]),
         Handler::ImmediateOrAsync(try_randomkey, randomkey),
-    ),
+    )
+    .across_shards(|call| Box::pin(cluster_keys::randomkey(call))),
     NodeCommand::new(
         Command {
             categories: &["keyspace", "dangerous"],
             scope: AccessScope::databases(Databases::All),
             args: FLUSH_ARGS,
             complexity: "O(1); the memory is freed in the background",
+            proxy: Some(ProxyPolicy::AllMasters(ReplyMerge::AllSucceeded)),
             ..row(
                 "flushall",
                 -1,
@@ -93,6 +104,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
             categories: &["keyspace", "dangerous"],
             args: FLUSH_ARGS,
             complexity: "O(1); the memory is freed in the background",
+            proxy: Some(ProxyPolicy::AllMasters(ReplyMerge::AllSucceeded)),
             ..row(
                 "flushdb",
                 -1,

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use slotward_commands::ProxyPolicy;
 use slotward_commands::{
     Access, AccessScope, Arg, BeginSearch, Channels, CmdError, Command, FindKeys, Flags, Group,
     KeySpec,
@@ -53,6 +54,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
     NodeCommand::new(
         Command {
             scope: AccessScope::channels(Channels::From(1)),
+            proxy: Some(ProxyPolicy::Subscribe),
             ..pubsub_row(
                 "subscribe",
                 -2,
@@ -80,6 +82,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
     NodeCommand::new(
         Command {
             scope: AccessScope::channels(Channels::Patterns(1)),
+            proxy: Some(ProxyPolicy::Subscribe),
             ..pubsub_row(
                 "psubscribe",
                 -2,
@@ -108,6 +111,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
         Command {
             keys: &[shard_channels(-1)],
             scope: AccessScope::channels(Channels::From(1)),
+            proxy: Some(ProxyPolicy::Unsupported),
             ..pubsub_row(
                 "ssubscribe",
                 -2,
@@ -123,6 +127,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
     NodeCommand::new(
         Command {
             keys: &[shard_channels(-1)],
+            proxy: Some(ProxyPolicy::Unsupported),
             ..pubsub_row(
                 "sunsubscribe",
                 -1,
@@ -138,6 +143,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
     NodeCommand::new(
         Command {
             scope: AccessScope::channels(Channels::At(1)),
+            proxy: Some(ProxyPolicy::Anywhere),
             ..pubsub_row(
                 "publish",
                 3,

@@ -2,6 +2,8 @@
 
 use std::rc::Rc;
 
+use slotward_commands::Nesting;
+use slotward_commands::ProxyPolicy;
 use slotward_commands::{Arg, Arity, CmdError, Command, Deprecated, Flags, Group, Run};
 use slotward_replication::{Replconf, parse_psync};
 
@@ -54,6 +56,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
     NodeCommand::new(
         Command {
             name: "role",
+            nesting: Nesting::ModulesOnly,
             arity: Arity::Exactly(1),
             flags: Flags::NOSCRIPT.union(Flags::ANYTIME).union(Flags::FAST),
             categories: &["admin", "dangerous"],
@@ -68,6 +71,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
     NodeCommand::new(
         Command {
             name: "wait",
+            proxy: Some(ProxyPolicy::Wait),
             arity: Arity::Exactly(3),
             flags: Flags::BLOCKING,
             group: Group::Generic,
@@ -85,6 +89,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
     NodeCommand::new(
         Command {
             name: "waitaof",
+            proxy: Some(ProxyPolicy::Wait),
             arity: Arity::Exactly(4),
             flags: Flags::BLOCKING,
             group: Group::Generic,
@@ -118,6 +123,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
     NodeCommand::new(
         Command {
             name: "psync",
+            proxy: Some(ProxyPolicy::Unsupported),
             arity: Arity::AtLeast(3),
             flags: SYNC_FLAGS.union(Flags::NO_ASYNC_LOADING),
             group: Group::Server,
@@ -136,6 +142,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
     NodeCommand::new(
         Command {
             name: "sync",
+            proxy: Some(ProxyPolicy::Unsupported),
             arity: Arity::Exactly(1),
             flags: SYNC_FLAGS.union(Flags::NO_ASYNC_LOADING),
             group: Group::Server,

@@ -6,6 +6,8 @@
 
 use std::iter::once;
 
+use slotward_commands::Nesting;
+use slotward_commands::ProxyPolicy;
 use slotward_commands::{Access, Arg, CmdError, Command, Flags, Group, KeySpec, parse_integer};
 use slotward_keyspace::DbIndex;
 use slotward_resp::Args;
@@ -13,6 +15,7 @@ use slotward_topology::Route;
 use slotward_types::{Slot, glob_match, slot_of, tag_of};
 
 use super::cluster::require_cluster_mode;
+use super::cluster_keys;
 use super::keyspace::{EXPIRED_PER_SLOT, next_visible_slot};
 use super::row;
 use crate::execution::call::{Handler, HandlerFuture, NodeCall, NodeCommand};
@@ -32,6 +35,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
         Command {
             args: &[Arg::integer("cursor"), MATCH, COUNT, TYPE.since("6.0.0")],
             complexity: "O(1) for every call",
+            nesting: Nesting::LocksOnDemand,
             ..row(
                 "scan",
                 -2,
@@ -47,7 +51,8 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
             ])
         },
         Handler::Async(scan),
-    ),
+    )
+    .across_shards(|call| Box::pin(cluster_keys::scan(call))),
     NodeCommand::new(
         Command {
             // Not a key, but routed like one: the cursor contains its current slot's hash tag.
@@ -61,6 +66,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
             ],
             complexity: "O(1) for every call",
             tips: &["nondeterministic_output", "request_policy:special", "response_policy:special"],
+            proxy: Some(ProxyPolicy::ClusterOnly),
             ..row(
                 "clusterscan",
                 -2,

@@ -3,6 +3,8 @@
 use std::sync::Arc;
 
 use slotward_commands::Merge;
+use slotward_commands::ProxyPolicy;
+use slotward_commands::ReplyMerge;
 use slotward_commands::{Access, Arg, CmdError, Command, Flags, Group, KeySpec};
 use slotward_rdb::{RdbError, ReadLimits, dump_functions, restore_functions};
 use slotward_script::Sha;
@@ -141,6 +143,7 @@ const SCRIPT: &[NodeCommand] = &[
             args: &[Arg::string("script")],
             tips: ALL_NODES,
             complexity: "O(N) in the length of the script",
+            proxy: Some(ProxyPolicy::AllNodes),
             ..script("load", 3, Flags::STALE, "2.6.0", "Caches a script and returns its SHA1.")
         },
         Handler::Immediate(script_load),
@@ -150,6 +153,7 @@ const SCRIPT: &[NodeCommand] = &[
             args: &[Arg::string("sha1").multiple()],
             tips: &["request_policy:all_shards", "response_policy:agg_logical_and"],
             complexity: "O(N) in the number of digests",
+            proxy: Some(ProxyPolicy::AllMasters(ReplyMerge::Min)),
             ..script("exists", -3, Flags::NONE, "2.6.0", "Checks which scripts are cached.")
         },
         Handler::Immediate(script_exists),
@@ -160,6 +164,7 @@ const SCRIPT: &[NodeCommand] = &[
             tips: ALL_NODES,
             complexity: "O(N) in the number of scripts",
             history: &[("6.2.0", "Added the `ASYNC` and `SYNC` flushing mode modifiers.")],
+            proxy: Some(ProxyPolicy::AllNodes),
             ..script("flush", -2, Flags::AUDITED, "2.6.0", "Clears the script cache.")
         },
         Handler::Immediate(script_flush),
@@ -167,6 +172,7 @@ const SCRIPT: &[NodeCommand] = &[
     NodeCommand::new(
         Command {
             tips: ONE_SUCCEEDS,
+            proxy: Some(ProxyPolicy::AllMasters(ReplyMerge::OneSucceeded)),
             ..script(
                 "kill",
                 2,
@@ -183,6 +189,7 @@ const SCRIPT: &[NodeCommand] = &[
                 "mode",
                 &[Arg::word("yes", "YES"), Arg::word("sync", "SYNC"), Arg::word("no", "NO")],
             )],
+            proxy: Some(ProxyPolicy::UnsupportedMode),
             ..script(
                 "debug",
                 3,
@@ -304,6 +311,7 @@ const FUNCTION: &[NodeCommand] = &[
     NodeCommand::new(
         Command {
             tips: ONE_SUCCEEDS,
+            proxy: Some(ProxyPolicy::AllMasters(ReplyMerge::OneSucceeded)),
             ..script(
                 "kill",
                 2,

@@ -1,5 +1,7 @@
 //! Server introspection commands and `SHUTDOWN`.
 
+use slotward_commands::Nesting;
+use slotward_commands::ProxyPolicy;
 use slotward_commands::{
     Arg, CmdError, Command, Flags, Group, Secrets, command_count, command_docs, command_getkeys,
     command_getkeysandflags, command_info, command_list,
@@ -50,8 +52,18 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
         Handler::Immediate(info_command),
     ),
     NodeCommand::new(
-        server("time", 1, ANYTIME.union(Flags::FAST), "2.6.0", "Returns the node's Unix time.")
-            .with_tips(&["nondeterministic_output"]),
+        Command {
+            proxy: Some(ProxyPolicy::Anywhere),
+            nesting: Nesting::Repeatable,
+            ..server(
+                "time",
+                1,
+                ANYTIME.union(Flags::FAST),
+                "2.6.0",
+                "Returns the node's Unix time.",
+            )
+        }
+        .with_tips(&["nondeterministic_output"]),
         Handler::Immediate(time),
     ),
     NodeCommand::new(
@@ -81,6 +93,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
         row: introspection_row("command", -1, "2.8.13", "Returns metadata for all commands.")
             .with_tips(&["nondeterministic_output_order"]),
         run: Some(Handler::Immediate(command)),
+        across_shards: None,
         subcommands: &[
             NodeCommand::new(
                 introspection_row("count", 2, "2.8.13", "Returns the number of commands."),

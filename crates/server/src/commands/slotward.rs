@@ -3,6 +3,7 @@
 
 use std::sync::atomic::Ordering;
 
+use slotward_commands::ProxyPolicy;
 use slotward_commands::{Arg, CmdError, Command, Flags, Group, Secrets, SeriesSearch};
 use slotward_config::{REDACTED, SetError, bytes_of, text_of};
 use slotward_failover::{DiskStatus, StageKey};
@@ -42,12 +43,15 @@ const GROUP_ARGS: &[Arg] = &[
 
 /// The command table rows of this module.
 pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
-    container(
-        "slotward",
-        Group::Server,
-        "1.0.0",
-        "Internal commands for sentinels, other nodes and admin tools.",
-    ),
+    Command {
+        proxy: Some(ProxyPolicy::Unsupported),
+        ..container(
+            "slotward",
+            Group::Server,
+            "1.0.0",
+            "Internal commands for sentinels, other nodes and admin tools.",
+        )
+    },
     &[
         regions::FOLLOW,
         regions::UNFOLLOW,
@@ -172,18 +176,21 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
             Handler::Immediate(proxy::act_as),
         ),
         NodeCommand::new(
-            subcommand(
-                "resume",
-                -6,
-                "Starts one client's commands on a proxy link.",
-                &[
-                    Arg::string("address"),
-                    Arg::string("name"),
-                    Arg::integer("db"),
-                    Arg::integer("flags"),
-                    Arg::string("script").optional().multiple(),
-                ],
-            ),
+            Command {
+                proxy: Some(ProxyPolicy::Resume),
+                ..subcommand(
+                    "resume",
+                    -6,
+                    "Starts one client's commands on a proxy link.",
+                    &[
+                        Arg::string("address"),
+                        Arg::string("name"),
+                        Arg::integer("db"),
+                        Arg::integer("flags"),
+                        Arg::string("script").optional().multiple(),
+                    ],
+                )
+            },
             Handler::Immediate(proxy::resume),
         ),
         NodeCommand::new(

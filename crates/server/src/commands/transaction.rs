@@ -2,6 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
+use slotward_commands::ProxyPolicy;
 use slotward_commands::{Access, Arg, CmdError, Command, Flags, Group, KeySpec};
 use slotward_keyspace::{Db, Key, Locked, SlotGuard};
 
@@ -19,14 +20,17 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
         Handler::Immediate(multi),
     ),
     NodeCommand::new(
-        row(
-            "exec",
-            1,
-            NODE.union(Flags::SKIP_SLOWLOG).union(Flags::NOT_QUEUED).union(Flags::RUNS_QUEUE),
-            Group::Transactions,
-            "1.2.0",
-            "Runs the queued commands atomically.",
-        ),
+        Command {
+            proxy: Some(ProxyPolicy::Exec),
+            ..row(
+                "exec",
+                1,
+                NODE.union(Flags::SKIP_SLOWLOG).union(Flags::NOT_QUEUED).union(Flags::RUNS_QUEUE),
+                Group::Transactions,
+                "1.2.0",
+                "Runs the queued commands atomically.",
+            )
+        },
         Handler::Immediate(exec),
     ),
     NodeCommand::new(
@@ -38,6 +42,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
             keys: &[KeySpec::from(1, Access::PEEK)],
             args: &[Arg::key("key").multiple()],
             complexity: "O(N) in the number of keys",
+            proxy: Some(ProxyPolicy::Watch),
             ..row(
                 "watch",
                 -2,
@@ -50,14 +55,17 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
         Handler::ImmediateOrAsync(try_watch, watch),
     ),
     NodeCommand::new(
-        row(
-            "unwatch",
-            1,
-            FLAGS.without(Flags::NOT_QUEUED),
-            Group::Transactions,
-            "2.2.0",
-            "Stops watching all keys.",
-        ),
+        Command {
+            proxy: Some(ProxyPolicy::Anywhere),
+            ..row(
+                "unwatch",
+                1,
+                FLAGS.without(Flags::NOT_QUEUED),
+                Group::Transactions,
+                "2.2.0",
+                "Stops watching all keys.",
+            )
+        },
         Handler::Immediate(unwatch),
     ),
 ];

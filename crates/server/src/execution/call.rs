@@ -7,7 +7,8 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use slotward_commands::{
-    Arity, CmdError, Command, CommandId, Databases, Effects, Flags, KeyShape, Registry,
+    Arity, CmdError, Command, CommandId, Databases, Effects, Flags, KeyShape, Nesting, ProxyPolicy,
+    Registry,
 };
 use slotward_keyspace::{Db, DbIndex, ExpiryPolicy, Locked};
 use slotward_modules::ModuleCommand;
@@ -28,6 +29,9 @@ pub(crate) type CommandResult = Result<(), CmdError>;
 /// A handler's future: it stays on its worker.
 pub(crate) type HandlerFuture<'a> = Pin<Box<dyn Future<Output = CommandResult> + 'a>>;
 
+/// An async handler.
+pub(crate) type AsyncHandler = for<'a> fn(&'a mut NodeCall<'_>) -> HandlerFuture<'a>;
+
 /// The execution mode and handler of a node command.
 #[derive(Clone, Copy)]
 pub(crate) enum Handler {
@@ -36,12 +40,9 @@ pub(crate) enum Handler {
     /// Runs inside the worker barrier, while no other command does. Must be quick.
     Exclusive(fn(&mut NodeCall<'_>) -> CommandResult),
     /// May wait, except inside a transaction, where it runs with all slots locked.
-    Async(for<'a> fn(&'a mut NodeCall<'_>) -> HandlerFuture<'a>),
+    Async(AsyncHandler),
     /// A synchronous fast path, and an async fallback for when it returns `None`.
-    ImmediateOrAsync(
-        fn(&mut NodeCall<'_>) -> Option<CommandResult>,
-        for<'a> fn(&'a mut NodeCall<'_>) -> HandlerFuture<'a>,
-    ),
+    ImmediateOrAsync(fn(&mut NodeCall<'_>) -> Option<CommandResult>, AsyncHandler),
     /// Runs a script, under the locks of its keys.
     Script(ScriptInvocation),
 }
@@ -67,11 +68,14 @@ impl NodeCall<'_> {
 }
 
 /// A node command's table row and handler.
+#[derive(Clone, Copy)]
 pub(crate) struct NodeCommand {
     /// The command's metadata. The rows of `subcommands` are added to it.
     pub(crate) row: Command,
     /// The handler; `None` for a container, which needs a subcommand.
     pub(crate) run: Option<Handler>,
+    /// The handler for a proxy client, if the row has [`ProxyPolicy::Keyspace`].
+    pub(crate) across_shards: Option<AsyncHandler>,
     /// The subcommands.
     pub(crate) subcommands: &'static [NodeCommand],
 }
@@ -79,12 +83,18 @@ pub(crate) struct NodeCommand {
 impl NodeCommand {
     /// A command without subcommands.
     pub(crate) const fn new(row: Command, run: Handler) -> Self {
-        NodeCommand { row, run: Some(run), subcommands: &[] }
+        NodeCommand { row, run: Some(run), across_shards: None, subcommands: &[] }
+    }
+
+    /// Has `handler` answer a proxy client, for whom the command covers the keys of all shards.
+    pub(crate) const fn across_shards(self, handler: AsyncHandler) -> Self {
+        let row = Command { proxy: Some(ProxyPolicy::Keyspace), ..self.row };
+        NodeCommand { row, across_shards: Some(handler), ..self }
     }
 
     /// A command that requires a subcommand.
     pub(crate) const fn container(row: Command, subcommands: &'static [NodeCommand]) -> Self {
-        NodeCommand { row, run: None, subcommands }
+        NodeCommand { row, run: None, across_shards: None, subcommands }
     }
 }
 
@@ -246,6 +256,8 @@ impl Exec {
 pub(crate) struct CommandInfo {
     /// The handler.
     pub(crate) exec: Exec,
+    /// See [`NodeCommand::across_shards`].
+    pub(crate) across_shards: Option<AsyncHandler>,
     /// The command flags.
     pub(crate) flags: Flags,
     /// The accepted number of arguments.
@@ -269,30 +281,6 @@ pub(crate) struct CommandInfo {
 
 impl CommandInfo {
     pub(super) fn new(registry: &Registry, id: CommandId, exec: Exec) -> CommandInfo {
-        /// Fast commands whose options can make them remove any number of elements.
-        const COUNTED: [&str; 7] =
-            ["lpop", "rpop", "spop", "zpopmin", "zpopmax", "xadd", "xautoclaim"];
-        /// Writes that leave the old value as it is.
-        const NOT_EDITING: [&str; 18] = [
-            "del",
-            "unlink",
-            "expire",
-            "pexpire",
-            "expireat",
-            "pexpireat",
-            "persist",
-            "set",
-            "setex",
-            "psetex",
-            "setnx",
-            "mset",
-            "msetnx",
-            "msetex",
-            "getset",
-            "getex",
-            "restore",
-            "copy",
-        ];
         const FAST_ARGC_MAX: usize = 32;
         let row = registry.command(id);
         let flags = registry.flags(id);
@@ -301,12 +289,13 @@ impl CommandInfo {
         let is_fast = flags.contains(Flags::FAST) || flags.contains(Flags::USUALLY_FAST);
         CommandInfo {
             exec,
+            across_shards: None,
             flags,
             arity: row.arity,
             shape,
             member_index: registry.member_index(id).unwrap_or(0),
             fast_argc_max: match has_keys && is_fast {
-                true if COUNTED.contains(&row.name) => row.arity.min(),
+                true if row.has_count => row.arity.min(),
                 true => FAST_ARGC_MAX,
                 false => 0,
             },
@@ -314,10 +303,8 @@ impl CommandInfo {
                 && row.scope.databases == Databases::Selected
                 && !flags.contains(Flags::TOUCHES_ARBITRARY_KEYS)
                 && !registry.may_need_more_slots(id),
-            edits_values: has_keys
-                && flags.contains(Flags::WRITE)
-                && !NOT_EDITING.contains(&row.name),
-            locks_on_demand: matches!(row.name, "scan" | "randomkey"),
+            edits_values: has_keys && flags.contains(Flags::WRITE) && row.edits_values,
+            locks_on_demand: row.nesting == Nesting::LocksOnDemand,
         }
     }
 }

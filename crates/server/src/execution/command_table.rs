@@ -47,16 +47,19 @@ impl CommandTable {
             .ids()
             .map(|id| {
                 let row = registry.command(id);
+                let command =
+                    matches!(row.run, Run::Node).then(|| find(families, registry.full_name(id)));
                 let exec = match row.run {
                     Run::Data(run) => Exec::Data(run),
                     Run::Container => Exec::Container,
-                    Run::Node => match node_handler(families, registry.full_name(id)) {
+                    Run::Node => match command.and_then(|command| command.run) {
                         None => Exec::Container,
                         Some(Handler::Script(invocation)) => Exec::Script(invocation),
                         Some(handler) => Exec::Node(handler),
                     },
                 };
-                CommandInfo::new(&registry, id, exec)
+                let across_shards = command.and_then(|command| command.across_shards);
+                CommandInfo { across_shards, ..CommandInfo::new(&registry, id, exec) }
             })
             .collect();
         let renamed = CommandRenames::new(&registry, &settings.rename_command.0)?;
@@ -168,18 +171,18 @@ fn with_subcommands(command: &'static NodeCommand) -> &'static Command {
     Box::leak(Box::new(Command { subcommands: subcommands.leak(), ..command.row }))
 }
 
-fn node_handler(families: &[&'static [NodeCommand]], name: &str) -> Option<Handler> {
+/// The node command or subcommand with this full name.
+fn find(families: &[&'static [NodeCommand]], name: &str) -> &'static NodeCommand {
     let (top, sub_name) = match name.split_once('|') {
         Some((top, sub_name)) => (top, Some(sub_name)),
         None => (name, None),
     };
-    let command = families
-        .iter()
-        .flat_map(|family| family.iter())
-        .find(|command| command.row.name == top)
-        .unwrap_or_else(|| panic!("{name} has a row and no handler"));
-    match sub_name {
-        None => command.run,
-        Some(sub_name) => command.subcommands.iter().find(|sub| sub.row.name == sub_name)?.run,
-    }
+    let command =
+        families.iter().flat_map(|family| family.iter()).find(|command| command.row.name == top);
+    let command = match sub_name {
+        None => command,
+        Some(sub_name) => command
+            .and_then(|command| command.subcommands.iter().find(|sub| sub.row.name == sub_name)),
+    };
+    command.unwrap_or_else(|| panic!("{name} has a row and no handler"))
 }

@@ -7,7 +7,7 @@ use slotward_commands::Flags;
 use slotward_keyspace::Locked;
 
 use crate::execution::batch::Batch;
-use crate::execution::call::{CommandResult, Exec, Handler, HandlerFuture, NodeCall};
+use crate::execution::call::{AsyncHandler, CommandResult, Exec, Handler, HandlerFuture, NodeCall};
 use crate::execution::conn::CloseReason;
 use crate::execution::context::ExecutionContext;
 use crate::execution::pipeline::{Completion, Origin, Ready, Request, Stop};
@@ -61,11 +61,7 @@ pub(super) async fn run(
     Ok(is_done)
 }
 
-async fn run_async(
-    batch: &mut Batch<'_>,
-    request: &Request<'_>,
-    handler: for<'a> fn(&'a mut NodeCall<'_>) -> HandlerFuture<'a>,
-) -> bool {
+async fn run_async(batch: &mut Batch<'_>, request: &Request<'_>, handler: AsyncHandler) -> bool {
     let mut context = batch.context();
     let ready = match context.readmit(request) {
         Ok(ready) => ready,

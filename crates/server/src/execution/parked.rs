@@ -170,8 +170,8 @@ async fn query_cluster_keys(batch: &mut Batch<'_>, request: &Request<'_>) -> boo
         Ok(ready) => ready,
         Err(stop) => return context.reject_or_wait(request.id, stop).is_done(),
     };
-    let mut call = context.node_call(ready, None);
-    let outcome = working_memory::track(Box::pin(call.query_cluster_keys(request.id))).await;
+    let handler = request.info.across_shards.expect("the proxy policy implies this handler");
+    let outcome = working_memory::track(handler(&mut context.node_call(ready, None))).await;
     context.commit_node_call(ready, 0, outcome);
     true
 }

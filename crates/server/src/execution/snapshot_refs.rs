@@ -5,7 +5,7 @@
 
 use std::time::{Duration, Instant};
 
-use slotward_commands::{CommandId, parse_integer};
+use slotward_commands::CommandId;
 use slotward_keyspace::{Db, DbIndex, ExpiryPolicy, Key, Loan, Locked};
 use slotward_resp::Args;
 
@@ -95,10 +95,7 @@ pub(super) async fn wait_for_all<'a>(
 ) {
     let node = &worker.node;
     let keys = commands.flat_map(|(id, argv)| {
-        if node.commands.registry().command(id).name == "select" {
-            let number = parse_integer(&argv[1]).and_then(|number| u16::try_from(number).ok());
-            db = number.filter(|number| *number < node.keyspace.databases()).map_or(db, DbIndex);
-        }
+        db = node.database_after(db, id, argv);
         edited_keys(node, id, argv).into_iter().map(move |key| (db, key))
     });
     for (db, key) in keys {

@@ -11,7 +11,7 @@
 
 use std::sync::atomic::Ordering;
 
-use slotward_commands::{Event, Expiration};
+use slotward_commands::{Event, Expiration, Nesting};
 use slotward_keyspace::{DbEvents, Locked};
 
 use crate::execution::call::Exec;
@@ -84,8 +84,8 @@ impl ExecutionContext<'_> {
         };
         if !matches!(request.info.exec, Exec::Data(_)) {
             // Other commands, such as `PUBLISH`, must not run twice.
-            let name = self.node.commands.registry().full_name(request.id);
-            return matches!(name, "time" | "ping" | "echo" | "select");
+            return self.node.commands.registry().command(request.id).nesting
+                == Nesting::Repeatable;
         }
         can_undo
             && log.key_count() <= KEYS_MAX

@@ -24,10 +24,11 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use slotward_client::RespClient;
-use slotward_commands::Expiration;
+use slotward_commands::{CommandId, Expiration, parse_integer};
 use slotward_config::{Config, Settings};
-use slotward_keyspace::{Db, ExpiredFields, ExpiryPolicy, Keyspace};
+use slotward_keyspace::{Db, DbIndex, ExpiredFields, ExpiryPolicy, Keyspace};
 use slotward_replication::Sequence;
+use slotward_resp::Args;
 use slotward_topology::SlotMap;
 use slotward_types::Slot;
 
@@ -490,6 +491,16 @@ impl Node {
         let memory_limit = self.live.load().data.memory_limit;
         self.tracking.enforce_limit(config.settings().tracking_table_max_keys, memory_limit);
         self.evict_clients();
+    }
+
+    /// The database that is selected after this command, for looking ahead in a pipeline or a
+    /// transaction.
+    pub(crate) fn database_after(&self, db: DbIndex, id: CommandId, argv: Args<'_>) -> DbIndex {
+        if !self.commands.registry().command(id).selects_database {
+            return db;
+        }
+        let number = argv.get(1).and_then(parse_integer).and_then(|it| u16::try_from(it).ok());
+        number.filter(|number| *number < self.keyspace.databases()).map_or(db, DbIndex)
     }
 
     /// Whether the node is part of a cluster.

@@ -12,6 +12,7 @@ use tokio::sync::watch;
 use tokio::task::AbortHandle;
 
 use crate::services::clients::mark;
+use slotward_proxy::policy_of;
 
 /// One of the two proxy ports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
@@ -81,10 +82,10 @@ impl Proxy {
     #[inline]
     pub(crate) fn policy(&self, registry: &Registry, id: CommandId) -> Policy {
         if !registry.is_built_in(id) {
-            return Policy::of(registry, id);
+            return policy_of(registry, id);
         }
         self.policies
-            .get_or_init(|| registry.built_in_ids().map(|id| Policy::of(registry, id)).collect())
+            .get_or_init(|| registry.built_in_ids().map(|id| policy_of(registry, id)).collect())
             [id.index()]
     }
 

@@ -5,6 +5,7 @@ pub(super) mod settings;
 
 use std::fmt::Write;
 
+use slotward_commands::Nesting;
 use slotward_commands::{Arg, CmdError, Command, Flags, Group, Secrets};
 use slotward_modules::LoadRequest;
 use slotward_resp::Reply;
@@ -30,13 +31,16 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
     container("module", Group::Server, "4.0.0", "Manages modules."),
     &[
         NodeCommand::new(
-            module(
-                "list",
-                2,
-                Flags::ADMIN.union(Flags::NOSCRIPT),
-                "4.0.0",
-                "Lists the built-in and the loaded modules.",
-            )
+            Command {
+                nesting: Nesting::ModulesOnly,
+                ..module(
+                    "list",
+                    2,
+                    Flags::ADMIN.union(Flags::NOSCRIPT),
+                    "4.0.0",
+                    "Lists the built-in and the loaded modules.",
+                )
+            }
             .with_tips(&["nondeterministic_output_order"]),
             Handler::Immediate(list),
         ),

@@ -27,6 +27,7 @@ mod wire;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use slotward_commands::ProxyPolicy;
 use slotward_commands::{
     Access, Arg, CmdError, Command, Flags, Group, IndirectAccess, KeySpec, Merge,
 };
@@ -326,21 +327,28 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
         Handler::Async(|call| Box::pin(hybrid::hybrid(call))),
     ),
     NodeCommand::new(
-        command(
-            "ft.cursor",
-            -4,
-            Flags::READ,
-            &[
-                Arg::one_of(
-                    "action",
-                    &[Arg::word("read", "READ"), Arg::word("del", "DEL"), Arg::word("gc", "GC")],
-                ),
-                INDEX,
-                Arg::integer("cursor"),
-                Arg::integer("count").token("COUNT").optional(),
-            ],
-            "Reads from or deletes an FT.AGGREGATE cursor.",
-        ),
+        Command {
+            proxy: Some(ProxyPolicy::Cursor),
+            ..command(
+                "ft.cursor",
+                -4,
+                Flags::READ,
+                &[
+                    Arg::one_of(
+                        "action",
+                        &[
+                            Arg::word("read", "READ"),
+                            Arg::word("del", "DEL"),
+                            Arg::word("gc", "GC"),
+                        ],
+                    ),
+                    INDEX,
+                    Arg::integer("cursor"),
+                    Arg::integer("count").token("COUNT").optional(),
+                ],
+                "Reads from or deletes an FT.AGGREGATE cursor.",
+            )
+        },
         Handler::Async(|call| Box::pin(cursors::cursor(call))),
     ),
     NodeCommand::new(
@@ -420,20 +428,27 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
         Handler::Async(|call| Box::pin(inspect::tag_values(call))),
     ),
     NodeCommand::new(
-        command(
-            "ft.config",
-            -3,
-            Flags::ADMIN,
-            &[
-                Arg::one_of(
-                    "action",
-                    &[Arg::word("get", "GET"), Arg::word("set", "SET"), Arg::word("help", "HELP")],
-                ),
-                Arg::string("option"),
-                Arg::string("value").optional(),
-            ],
-            "Reads and changes search settings.",
-        ),
+        Command {
+            proxy: Some(ProxyPolicy::AllNodes),
+            ..command(
+                "ft.config",
+                -3,
+                Flags::ADMIN,
+                &[
+                    Arg::one_of(
+                        "action",
+                        &[
+                            Arg::word("get", "GET"),
+                            Arg::word("set", "SET"),
+                            Arg::word("help", "HELP"),
+                        ],
+                    ),
+                    Arg::string("option"),
+                    Arg::string("value").optional(),
+                ],
+                "Reads and changes search settings.",
+            )
+        },
         Handler::Immediate(settings::config),
     ),
 ];

@@ -1,6 +1,6 @@
 //! Finds the offloaded values that commands will need.
 
-use slotward_commands::{CommandId, Flags, parse_integer};
+use slotward_commands::{CommandId, Flags};
 use slotward_keyspace::{Db, DbIndex, ExpiryPolicy, Key, Locked, loaded_bytes};
 use slotward_resp::Args;
 use slotward_tier::{Location, Prefetch};
@@ -119,21 +119,12 @@ impl<'a> Lookup<'a> {
     /// Adds a command's keys, if it needs their values. Follows `SELECT`.
     pub(super) fn add_command(&mut self, id: CommandId, argv: Args<'_>) {
         let node = self.node;
-        if node.commands.registry().command(id).name == "select" {
-            self.select(argv);
-        }
+        self.db = node.database_after(self.db, id, argv);
         let bytes_before = self.bytes;
         for key in needed_keys(node, id, argv) {
             self.add_key(&node.keyspace.key(key));
         }
         self.needs_room |= self.bytes > bytes_before && may_load(node.commands.info(id));
-    }
-
-    fn select(&mut self, argv: Args<'_>) {
-        let number = argv.get(1).and_then(parse_integer).and_then(|db| u16::try_from(db).ok());
-        if let Some(db) = number.filter(|db| *db < self.node.keyspace.databases()) {
-            self.db = DbIndex(db);
-        }
     }
 
     /// The distinct records.

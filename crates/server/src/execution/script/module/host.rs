@@ -1,7 +1,7 @@
 //! Gives a module's command access to keys and to other commands.
 
 use slotward_commands::{
-    CommandId, CommandLookup, Databases, EventClass, Flags, IndirectAccess, KeyShape,
+    CommandId, CommandLookup, Databases, EventClass, Flags, IndirectAccess, KeyShape, Nesting,
 };
 use slotward_config::Settings;
 use slotward_keyspace::{Db, ExpiryPolicy, Key, Value, ValueRef};
@@ -160,9 +160,7 @@ impl ModuleHost<'_, '_> {
         // These commands act on the client's connection, or would change what open keys refer to.
         let is_unsupported = match info.exec {
             Exec::Script(_) => true,
-            Exec::Node(_) if is_noscript => {
-                !matches!(name, "config|get" | "config|set" | "module|list" | "role")
-            }
+            Exec::Node(_) if is_noscript => registry.command(id).nesting != Nesting::ModulesOnly,
             _ => matches!(registry.command(id).scope.databases, Databases::At(_)),
         };
         if is_unsupported {
