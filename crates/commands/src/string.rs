@@ -109,6 +109,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             > SET k 6 NX XX\n(error) ERR syntax error\n> SET new v NX GET\n(nil)\n> GET new\nv\n\
             > SET new w IFEQ x\n(nil)\n> SET new w IFEQ v\nOK\n> SET absent v IFEQ v\n(nil)\n\
             > SET absent v IFNE v\nOK\n",
+        edits_values: false,
         ..string_command("set", Arity::AtLeast(3), WRITE_OOM.union(Flags::USUALLY_FAST))
     },
     Command {

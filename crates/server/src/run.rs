@@ -1,6 +1,7 @@
 //! A data node's lifecycle, from startup to shutdown.
 
 use std::fs;
+use std::net::TcpListener;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,18 +14,22 @@ use tokio::sync::mpsc;
 
 use crate::cluster::control::SentinelGroup;
 use crate::cluster::{control, users};
-use crate::commands::settings::external::ExternalSecrets;
-use crate::commands::{self, settings};
+use crate::commands;
+use crate::commands::search::SearchFeature;
 use crate::connections::listen::{self, Listener};
-use crate::connections::worker;
+use crate::connections::{proxy_ports, worker};
 use crate::execution::command_table::CommandTable;
 use crate::execution::{defrag, expiry, tier};
-use crate::node::{Host, Node, NodeParams};
+use crate::node::feature::Feature;
+use crate::node::{Host, Node, NodeParams, Rebind};
 use crate::persistence::{aof, dir_lock, encryption, loading, saves};
 use crate::platform::{clock, descriptors, machine, memory, threads};
+use crate::regions::RegionsFeature;
 use crate::search;
+use crate::secrets::ExternalSecrets;
 use crate::services::release_marker;
 use crate::services::tier::Tier;
+use crate::settings;
 use crate::stop::{Exit, Signals, wait_for_shutdown};
 use crate::{VERSION, http, replication, timers};
 
@@ -61,7 +66,7 @@ pub fn run(
         config_file: config_file.to_owned(),
         sentinel_group,
         host,
-        ..standalone_params(config, workers)?
+        ..standalone_params(config, workers, features(region_port))?
     })?;
     secrets.apply(&node);
     prepare(&node, &settings)?;
@@ -78,7 +83,7 @@ pub fn run(
         AfterLoad::Serve(listeners) => listeners,
         AfterLoad::Exit => return Ok(()),
     };
-    crate::regions::start(&node, region_port)?;
+    node.features.iter().try_for_each(|feature| feature.start(&node))?;
     replication::start(&node);
     control::start(&node)?;
     node.persistence.loading.end();
@@ -98,7 +103,7 @@ pub fn run(
         anyhow::ensure!(thread.join().is_ok(), "a worker panicked");
     }
     aof::finish(&node);
-    crate::regions::finish(&node);
+    node.features.iter().for_each(|feature| feature.stop(&node));
     // An unfinished command of a module still holds the module's lock.
     if !node.barrier.has_long_guards() {
         slotward_modules::loaded().into_iter().for_each(slotward_modules::Module::shut_down);
@@ -138,7 +143,7 @@ fn prepare(node: &Arc<Node>, settings: &Settings) -> anyhow::Result<()> {
 pub fn replay_aof(config: Config, folder: &Path, names: &[String]) -> anyhow::Result<()> {
     clock::start_calibration();
     let workers = worker_count(config.settings());
-    let node = Node::new(standalone_params(config, workers)?)?;
+    let node = Node::new(standalone_params(config, workers, features(None))?)?;
     start_workers(&node, workers)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let outcome = runtime.block_on(aof::load_read_only(&node, folder, names));
@@ -146,12 +151,23 @@ pub fn replay_aof(config: Config, folder: &Path, names: &[String]) -> anyhow::Re
     outcome
 }
 
+/// All features. `region_port` has the sockets of that port, if it is set.
+fn features(region_port: Option<Vec<TcpListener>>) -> Vec<Box<dyn Feature>> {
+    vec![Box::new(SearchFeature), Box::new(RegionsFeature::new(region_port))]
+}
+
 /// The startup parameters of a node without sentinels.
-fn standalone_params(config: Config, workers: usize) -> anyhow::Result<NodeParams> {
-    let table = CommandTable::new(&commands::all(), config.settings())?;
+fn standalone_params(
+    config: Config,
+    workers: usize,
+    features: Vec<Box<dyn Feature>>,
+) -> anyhow::Result<NodeParams> {
+    let table = CommandTable::new(&commands::all(), &features, config.settings())?;
     commands::module::load_configured(&table, &config)?;
     Ok(NodeParams {
         commands: table,
+        features,
+        rebind: Rebind { client_port: listen::rebind, proxy_ports: proxy_ports::rebind },
         config,
         config_file: String::new(),
         workers,

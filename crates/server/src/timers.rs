@@ -7,7 +7,6 @@ use std::time::{Duration, Instant};
 
 use slotward_types::Millis;
 
-use crate::commands::search;
 use crate::connections::unauthenticated::Unauthenticated;
 use crate::execution::blocking;
 use crate::execution::eviction;
@@ -78,7 +77,9 @@ pub(crate) async fn run(worker: Rc<Worker>) {
             balancer.give_orders(&node.workers.loads, clock::boot_now());
             check_mailboxes(node);
             node.observe.end_second(&node.live.load().settings);
-            search::drop_idle_indexes(node).await;
+            for feature in &node.features {
+                feature.on_timer(node).await;
+            }
         }
         if ticks.is_multiple_of(NOTICE_TICKS) {
             log_notices(node);

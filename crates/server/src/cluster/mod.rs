@@ -4,5 +4,5 @@ pub(crate) mod control;
 pub(crate) mod fan_out;
 pub(crate) mod moves;
 pub(crate) mod open_slots;
-mod pubsub;
+pub(crate) mod pubsub;
 pub(crate) mod users;

@@ -21,7 +21,7 @@ use crate::execution::worker::Worker;
 use crate::node::Node;
 use crate::platform::clock;
 use crate::platform::stream::Stream;
-use crate::services::pubsub::links::{Links, Peer, count};
+use crate::services::pubsub::links::{Peer, count};
 use crate::services::pubsub::message::Scope;
 
 /// Send buffer limit per node when `cluster-link-sendbuf-limit` is 0.
@@ -31,53 +31,52 @@ const IO_TIMEOUT: Duration = Duration::from_secs(5);
 /// Delay between connection attempts.
 const RECONNECT_DELAY: Duration = Duration::from_millis(500);
 
-impl Links {
-    /// Fans a message out to all nodes that may have subscribers: the whole cluster, or the shard.
-    pub(crate) fn send(&self, node: &Arc<Node>, scope: Scope, channel: &[u8], payload: &[u8]) {
-        let map = node.cluster.slot_map.load();
-        let Some(me) = map.me() else { return };
-        let topology = map.topology();
-        let subcommand: &[u8] = if scope == Scope::Shard { b"spublish" } else { b"publish" };
-        let mut command = Vec::with_capacity(channel.len() + payload.len() + 64);
-        encode_command(&mut command, [b"SLOTWARD".as_slice(), subcommand, channel, payload]);
-        let is_in_shard = |id: &NodeId| {
-            let shard = topology.owner_of(slot_of(channel));
-            shard.is_some_and(|shard| shard.members.contains(id))
+/// Fans a message out to all nodes that may have subscribers: the whole cluster, or the shard.
+pub(crate) fn send(node: &Arc<Node>, scope: Scope, channel: &[u8], payload: &[u8]) {
+    let map = node.cluster.slot_map.load();
+    let Some(me) = map.me() else { return };
+    let topology = map.topology();
+    let subcommand: &[u8] = if scope == Scope::Shard { b"spublish" } else { b"publish" };
+    let mut command = Vec::with_capacity(channel.len() + payload.len() + 64);
+    encode_command(&mut command, [b"SLOTWARD".as_slice(), subcommand, channel, payload]);
+    let is_in_shard = |id: &NodeId| {
+        let shard = topology.owner_of(slot_of(channel));
+        shard.is_some_and(|shard| shard.members.contains(id))
+    };
+    for (id, other) in &topology.nodes {
+        let is_recipient = match scope {
+            Scope::Shard => is_in_shard(id),
+            _ => other.is_cluster() && other.met,
         };
-        for (id, other) in &topology.nodes {
-            let is_recipient = match scope {
-                Scope::Shard => is_in_shard(id),
-                _ => other.is_cluster() && other.met,
-            };
-            if *id != me && is_recipient {
-                self.send_to(node, *id, &command);
-            }
+        if *id != me && is_recipient {
+            send_to(node, *id, &command);
         }
     }
+}
 
-    fn send_to(&self, node: &Arc<Node>, id: NodeId, command: &[u8]) {
-        let mut peers = self.peers.lock();
-        let peer = peers.entry(id).or_insert_with(|| {
-            let peer = Arc::<Peer>::default();
-            let link = Arc::clone(&peer);
-            node.spawn_on(0, move |worker| run(worker, id, link));
-            peer
-        });
-        let limit = match node.live.load().settings.cluster_link_sendbuf_limit {
-            0 => SEND_BUFFER_BYTES_MAX,
-            bytes => bytes,
-        };
-        let mut buffer = peer.send_buffer.lock();
-        if (buffer.len() + command.len()) as u64 > limit {
-            self.limit_exceeded.fetch_add(1, Ordering::Relaxed);
-            self.count_dropped(1);
-            return;
-        }
-        count(&self.sent, command.len());
-        buffer.extend_from_slice(command);
-        if buffer.len() == command.len() {
-            peer.notify.notify_one();
-        }
+fn send_to(node: &Arc<Node>, id: NodeId, command: &[u8]) {
+    let links = &node.pubsub.links;
+    let mut peers = links.peers.lock();
+    let peer = peers.entry(id).or_insert_with(|| {
+        let peer = Arc::<Peer>::default();
+        let link = Arc::clone(&peer);
+        node.spawn_on(0, move |worker| run(worker, id, link));
+        peer
+    });
+    let limit = match node.live.load().settings.cluster_link_sendbuf_limit {
+        0 => SEND_BUFFER_BYTES_MAX,
+        bytes => bytes,
+    };
+    let mut buffer = peer.send_buffer.lock();
+    if (buffer.len() + command.len()) as u64 > limit {
+        links.limit_exceeded.fetch_add(1, Ordering::Relaxed);
+        links.count_dropped(1);
+        return;
+    }
+    count(&links.sent, command.len());
+    buffer.extend_from_slice(command);
+    if buffer.len() == command.len() {
+        peer.notify.notify_one();
     }
 }
 

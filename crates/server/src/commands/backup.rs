@@ -9,10 +9,10 @@ use slotward_commands::CmdError;
 use slotward_config::{bytes_of, is_secret};
 use slotward_types::Millis;
 
-use super::settings::shared;
 use crate::execution::call::{CommandResult, NodeCall};
 use crate::node::Node;
 use crate::platform::clock;
+use crate::settings::shared;
 
 /// Enables timestamps in the replication log for the given time. Replies with a lower bound of the
 /// timestamp just written. Further arguments name the masters without slots that the caller follows.

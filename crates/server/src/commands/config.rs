@@ -11,12 +11,12 @@ use slotward_config::{bytes_of, text_of};
 use super::{ADMIN, ANYTIME, container, row};
 use crate::cluster::users;
 use crate::commands::module;
-use crate::commands::settings;
 use crate::execution::admission::LOADING;
 use crate::execution::call::{CommandResult, Handler, NodeCall, NodeCommand};
 use crate::node::Node;
 use crate::platform::descriptors;
 use crate::services::acl;
+use crate::settings;
 
 /// The command table rows of this module.
 pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(

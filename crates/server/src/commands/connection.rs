@@ -283,7 +283,7 @@ fn write_hello(call: &mut NodeCall<'_>) {
     let zone = &call.live.settings.zone;
     let reply = &mut *call.reply;
     reply.map(7 + usize::from(!zone.is_empty()));
-    for (field, value) in [("server", "redis"), ("version", crate::REDIS_VERSION)] {
+    for (field, value) in [("server", "redis"), ("version", slotward_types::REDIS_VERSION)] {
         reply.bulk(field.as_bytes());
         reply.bulk(value.as_bytes());
     }

@@ -1,13 +1,13 @@
 //! The commands that Redis and Valkey write to their AOFs and replicas when they move slots.
 
-use slotward_commands::{Arg, CmdError, Command, Flags, Group};
-use slotward_keyspace::{Db, DbIndex, ExpiryPolicy};
+use slotward_commands::{Arg, Command, Flags, Group};
+use slotward_keyspace::DbIndex;
 use slotward_types::Slot;
 
 use super::{ADMIN, row};
 use crate::execution::apply::deleted_slots;
 use crate::execution::call::{CommandResult, Handler, NodeCall, NodeCommand};
-use crate::services::clients::mark;
+use crate::execution::replayed::{delete_slot, require_replay};
 
 const DELETES: Flags = Flags::ADMIN.union(Flags::WRITE).union(Flags::WHOLE_DATABASES);
 
@@ -61,13 +61,6 @@ pub(super) const SYNCSLOTS: NodeCommand = NodeCommand::new(
     Handler::Immediate(require_replay),
 );
 
-pub(super) fn require_replay(call: &mut NodeCall<'_>) -> CommandResult {
-    match call.conn.client.has_flag(mark::MASTER) {
-        true => Ok(()),
-        false => Err(CmdError::text("ERR This command is accepted only from a master or an AOF")),
-    }
-}
-
 fn delete_slots(call: &mut NodeCall<'_>) -> CommandResult {
     require_replay(call)?;
     let keyspace = call.node.keyspace;
@@ -78,25 +71,4 @@ fn delete_slots(call: &mut NodeCall<'_>) -> CommandResult {
         used.into_iter().try_for_each(|slot| delete_slot(call, db, slot))?;
     }
     Ok(())
-}
-
-/// Deletes the keys of a slot that the call holds. Waiting for the slot here could deadlock: it may
-/// have been granted to a client whose worker is stopped at the barrier.
-pub(super) fn delete_slot(call: &mut NodeCall<'_>, db: DbIndex, slot: Slot) -> CommandResult {
-    let keyspace = call.node.keyspace;
-    let locked = call.locked.as_deref_mut().filter(|locked| locked.holds(slot));
-    let locked = locked.ok_or(CmdError::text("ERR internal error: the slot is not locked"))?;
-    let mut view =
-        Db::new(keyspace, locked, db, call.now, ExpiryPolicy::Ignore, &call.live.data.limits);
-    let mut names = Vec::new();
-    let mut cursor = 0;
-    loop {
-        cursor = view.scan_keys(slot, cursor, &mut |entry| names.push(entry.key.to_vec()));
-        call.effects.add_changes(
-            names.drain(..).filter(|name| view.remove(&keyspace.key(name))).count() as u64,
-        );
-        if cursor == 0 {
-            return Ok(());
-        }
-    }
 }

@@ -12,7 +12,6 @@ use slotward_topology::Viewpoint;
 
 use crate::commands::info_value::Value::{self, Decimal, HumanBytes};
 use crate::commands::module;
-use crate::commands::search::write_summary;
 use crate::node::Node;
 use crate::node::live::LiveSettings;
 use crate::persistence::saves::ActiveSave;
@@ -150,7 +149,7 @@ const SECTIONS: &[Section] = &[
         name: "regions",
         title: "Regions",
         by_default: true,
-        body: Body::Lines(|info, out| crate::regions::info(info.node, out)),
+        body: Body::Lines(|info, out| feature_lines(info.node, "regions", out)),
     },
     Section {
         name: "encryption",
@@ -174,7 +173,7 @@ const SECTIONS: &[Section] = &[
         name: SEARCH,
         title: "search_index",
         by_default: false,
-        body: Body::Lines(|info, out| write_summary(info.node, out)),
+        body: Body::Lines(|info, out| feature_lines(info.node, SEARCH, out)),
     },
     Section {
         name: "commandstats",
@@ -883,4 +882,9 @@ fn keyspace(info: &InfoSnapshot<'_>, out: &mut String) {
             out.push_str("\r\n");
         }
     }
+}
+
+/// Appends the lines that features have in this section.
+fn feature_lines(node: &Node, section: &str, out: &mut String) {
+    node.features.iter().for_each(|feature| feature.info(node, section, out));
 }

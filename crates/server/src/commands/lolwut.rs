@@ -5,8 +5,8 @@ use std::fmt::Write;
 use slotward_commands::{Arg, CmdError, Command, Flags, Group, parse_integer};
 
 use super::row;
-use crate::REDIS_VERSION;
 use crate::execution::call::{CommandResult, Handler, NodeCall, NodeCommand};
+use slotward_types::REDIS_VERSION;
 
 /// The command table rows of this module.
 pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::new(

@@ -11,9 +11,9 @@ use slotward_keyspace::DbIndex;
 use slotward_resp::{OwnedArgs, encoded_len};
 use slotward_types::{glob_match, slot_of};
 
+use crate::cluster;
 use crate::commands::{ANYTIME, container, help, row};
 use crate::execution::call::{CommandResult, Handler, NodeCall, NodeCommand};
-use crate::regions::active;
 use crate::services::clients::mark;
 use crate::services::pubsub::Scope;
 
@@ -336,10 +336,10 @@ fn send(call: &mut NodeCall<'_>, scope: Scope) -> CommandResult {
     // links instead.
     let receivers = node.pubsub.publish(scope, channel, text, || {
         if crosses_regions {
-            active::forward(node, scope, channel, text);
+            node.features.iter().for_each(|it| it.on_publish(node, scope, channel, text));
         }
         if is_cluster {
-            node.pubsub.links.send(node, scope, channel, text);
+            cluster::pubsub::send(node, scope, channel, text);
         } else if node.replication.is_propagating() {
             let original = node.commands.with_original_name(argv);
             propagate(conn, node, db, original.unwrap_or_else(|| argv.into()));

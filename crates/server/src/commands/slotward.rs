@@ -12,27 +12,17 @@ use slotward_types::{Epoch, Incarnation};
 
 use super::cluster_keys::KeysQuery;
 use super::config::is_secret;
-use super::{ADMIN, container, membership, recovery, regions, row};
+use super::{ADMIN, container, membership, recovery, row};
 use crate::cluster::control::{self, HasVersion, SentinelGroup};
 use crate::cluster::fan_out::{self, ShardQuery as _};
 use crate::cluster::moves;
 use crate::commands::proxy;
 use crate::commands::pubsub::relay;
-use crate::commands::search::fan_out as search;
-use crate::commands::settings::shared;
 use crate::execution::call::{CommandResult, Handler, HandlerFuture, NodeCall, NodeCommand};
+use crate::execution::rows::internal_subcommand as subcommand;
 use crate::persistence::encryption;
 use crate::services::pubsub::Scope;
-
-/// Builds the row of an internal subcommand, used only by nodes, sentinels and admin tools.
-pub(super) const fn subcommand(
-    name: &'static str,
-    arity: i16,
-    summary: &'static str,
-    args: &'static [Arg],
-) -> Command {
-    Command { args, ..row(name, arity, ADMIN, Group::Server, "1.0.0", summary) }
-}
+use crate::settings::shared;
 
 const GROUP_ARGS: &[Arg] = &[
     Arg::string("group"),
@@ -53,15 +43,6 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
         )
     },
     &[
-        regions::FOLLOW,
-        regions::UNFOLLOW,
-        regions::SWITCH,
-        regions::JOIN,
-        regions::LEAVE,
-        regions::REGIONS,
-        regions::REGION_PORT,
-        regions::EMPTY,
-        regions::VERIFY,
         NodeCommand::new(
             subcommand(
                 "rekey",
@@ -395,9 +376,7 @@ fn ask<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
             }
             kind if kind == HasVersion::KIND.as_bytes() => fan_out::reply::<HasVersion>(call).await,
             kind if kind == KeysQuery::KIND.as_bytes() => fan_out::reply::<KeysQuery>(call).await,
-            _ => search::handle_request(call)
-                .await
-                .unwrap_or_else(|| Err(CmdError::text("ERR Unknown query type"))),
+            _ => ask_features(call).await,
         }
     })
 }
@@ -597,4 +576,15 @@ fn settings<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
 
 fn text_error(text: String) -> CmdError {
     CmdError::Other(text.into())
+}
+
+/// Passes a query of `SLOTWARD ASK` to the feature that knows its kind.
+async fn ask_features(call: &mut NodeCall<'_>) -> CommandResult {
+    let node = call.node;
+    for feature in &node.features {
+        if let Some(outcome) = feature.answer(call).await {
+            return outcome;
+        }
+    }
+    Err(CmdError::text("ERR Unknown query type"))
 }

@@ -7,13 +7,10 @@ use slotward_commands::CmdError;
 
 use crate::execution::call::{CommandResult, NodeCall};
 use crate::execution::conn::Conn;
+use crate::execution::tracking::TRACKING_FLAGS;
 use crate::node::Node;
 use crate::services::clients::mark;
 use crate::services::tracking::{Caching, OptMode};
-
-/// All client flags related to tracking.
-const TRACKING_FLAGS: u32 =
-    mark::TRACKING | mark::BROADCAST | mark::NO_LOOP | mark::REDIRECT_BROKEN;
 
 const BCAST_SWITCH_ERROR: CmdError = CmdError::text(
     "ERR You can't switch BCAST mode on/off before disabling tracking for this client, and then \
@@ -137,7 +134,7 @@ pub(crate) fn tracking(call: &mut NodeCall<'_>) -> CommandResult {
     let options = Options::parse(call)?;
     if call.is_word(2, "ON") {
         options.check(call.conn)?;
-        call.conn.enable_tracking(call.node, options);
+        enable_tracking(call.conn, call.node, options);
     } else if call.is_word(2, "OFF") {
         call.conn.disable_tracking(call.node);
     } else {
@@ -147,45 +144,28 @@ pub(crate) fn tracking(call: &mut NodeCall<'_>) -> CommandResult {
     Ok(())
 }
 
-impl Conn {
-    fn enable_tracking(&mut self, node: &Node, options: Options) {
-        if self.tracking.is_none() {
-            node.tracking.clients.fetch_add(1, Ordering::SeqCst);
-        }
-        let opt_mode = options.opt_mode();
-        let state = self.tracking.get_or_insert_default();
-        state.opt_mode = opt_mode;
-        let client = &self.client;
-        client.redirect_id.store(options.redirect, Ordering::Relaxed);
-        client.set_flag(TRACKING_FLAGS, false);
-        client.set_flag(mark::TRACKING, true);
-        client.set_flag(mark::BROADCAST, options.broadcast);
-        client.set_flag(mark::NO_LOOP, options.no_loop);
-        let mut prefixes = options.prefixes;
-        if options.broadcast && prefixes.is_empty() {
-            prefixes.push(Box::default());
-        }
-        for prefix in prefixes {
-            node.tracking.add_prefix(client.id, &prefix);
-            state.prefixes.insert(prefix);
-        }
-        self.receives_pushes = true;
+fn enable_tracking(conn: &mut Conn, node: &Node, options: Options) {
+    if conn.tracking.is_none() {
+        node.tracking.clients.fetch_add(1, Ordering::SeqCst);
     }
-
-    /// Disables tracking.
-    pub(crate) fn disable_tracking(&mut self, node: &Node) {
-        let Some(state) = self.tracking.take() else { return };
-        for prefix in &state.prefixes {
-            node.tracking.remove_prefix(self.client.id, prefix);
-        }
-        self.client.set_flag(TRACKING_FLAGS, false);
-        self.client.redirect_id.store(0, Ordering::Relaxed);
-        if node.tracking.clients.fetch_sub(1, Ordering::SeqCst) == 1 {
-            // No tracking clients remain.
-            let slots = node.tracking.table.slots();
-            slots.into_iter().for_each(|slot| node.tracking.invalidate_slot(slot));
-        }
+    let opt_mode = options.opt_mode();
+    let state = conn.tracking.get_or_insert_default();
+    state.opt_mode = opt_mode;
+    let client = &conn.client;
+    client.redirect_id.store(options.redirect, Ordering::Relaxed);
+    client.set_flag(TRACKING_FLAGS, false);
+    client.set_flag(mark::TRACKING, true);
+    client.set_flag(mark::BROADCAST, options.broadcast);
+    client.set_flag(mark::NO_LOOP, options.no_loop);
+    let mut prefixes = options.prefixes;
+    if options.broadcast && prefixes.is_empty() {
+        prefixes.push(Box::default());
     }
+    for prefix in prefixes {
+        node.tracking.add_prefix(client.id, &prefix);
+        state.prefixes.insert(prefix);
+    }
+    conn.receives_pushes = true;
 }
 
 /// `CLIENT CACHING`.

@@ -96,6 +96,14 @@ pub(crate) fn open_port(settings: &Settings, port: u16) -> anyhow::Result<Vec<Tc
     Ok(listeners)
 }
 
+/// Rebinds to the configured addresses. The old listeners are closed first, because the addresses
+/// may overlap.
+pub(crate) fn rebind(node: &Arc<Node>, settings: &Settings) -> anyhow::Result<()> {
+    node.network.listen_sockets.close();
+    let listeners = open_tcp(settings).inspect_err(|error| tracing::warn!("{error:#}"))?;
+    serve(node, listeners)
+}
+
 /// Starts accepting connections on these listeners.
 ///
 /// # Errors

@@ -51,19 +51,6 @@ pub(super) fn serve(
     Ok(())
 }
 
-/// Whether the listeners must be opened again.
-pub(crate) fn differ(old: &Settings, new: &Settings) -> bool {
-    let summary = |settings: &Settings| {
-        (
-            settings.proxy_port,
-            settings.proxy_read_port,
-            settings.tls_port != 0,
-            settings.tcp_keepalive,
-        )
-    };
-    summary(old) != summary(new) || old.bind != new.bind
-}
-
 /// Replaces the listeners. Established connections continue.
 ///
 /// # Errors

@@ -276,33 +276,28 @@ pub(crate) fn authenticate_user(
     account
 }
 
-impl Account {
-    /// Whether this command may access keys in `db` that are not among its arguments.
-    pub(crate) fn allows(
-        &self,
-        node: &Node,
-        db: DbIndex,
-        argv: Args<'_>,
-        access: IndirectAccess<'_>,
-    ) -> bool {
-        if self.unlimited.load(Ordering::Relaxed) {
-            return true;
-        }
-        let registry = node.commands.registry();
-        let CommandLookup::Command(id) = registry.find(argv) else { return false };
-        let acl_request =
-            AclRequest { registry, id, argv, db: db.0, databases: node.keyspace.databases() };
-        self.user.load().allows_indirect(&acl_request, access)
-    }
+/// Whether a command of this user may access keys in `db` that are not among its arguments.
+pub(super) fn allows_indirect(
+    node: &Node,
+    account: Option<&Account>,
+    db: DbIndex,
+    argv: Args<'_>,
+    access: IndirectAccess<'_>,
+) -> bool {
+    let Some(account) = account.filter(|account| !account.unlimited.load(Ordering::Relaxed)) else {
+        return true;
+    };
+    let registry = node.commands.registry();
+    let CommandLookup::Command(id) = registry.find(argv) else { return false };
+    let acl_request =
+        AclRequest { registry, id, argv, db: db.0, databases: node.keyspace.databases() };
+    account.user.load().allows_indirect(&acl_request, access)
 }
 
 impl NodeCall<'_> {
-    /// See [`Account::allows`].
+    /// Whether the command may access keys in `db` that are not among its arguments.
     pub(crate) fn allows(&self, db: DbIndex, access: IndirectAccess<'_>) -> bool {
-        self.conn
-            .account
-            .as_ref()
-            .is_none_or(|account| account.allows(self.node, db, self.argv, access))
+        allows_indirect(self.node, self.conn.account.as_deref(), db, self.argv, access)
     }
 
     /// Like [`Self::allows`], for an access that the command requires: a denial is recorded in

@@ -9,6 +9,7 @@ use slotward_resp::{Args, OwnedArgs};
 
 use crate::execution::call::{CommandInfo, Exec, Handler, NodeCommand};
 use crate::execution::renamed::CommandRenames;
+use crate::node::feature::Feature;
 
 /// The number of distinct commands that modules may register in the life of the process.
 const MODULE_COMMANDS_MAX: usize = 1024;
@@ -37,18 +38,19 @@ impl CommandTable {
     /// If a command row has no handler.
     pub(crate) fn new(
         families: &[&'static [NodeCommand]],
+        features: &[Box<dyn Feature>],
         settings: &Settings,
     ) -> anyhow::Result<CommandTable> {
         // Rows live as long as the process; there is one table.
-        let rows: Vec<&'static Command> =
-            families.iter().flat_map(|family| family.iter()).map(with_subcommands).collect();
+        let commands: &'static [NodeCommand] = with_features(families, features).leak();
+        let rows: Vec<&'static Command> = commands.iter().map(with_subcommands).collect();
         let registry = Registry::new(rows);
         let infos = registry
             .ids()
             .map(|id| {
                 let row = registry.command(id);
                 let command =
-                    matches!(row.run, Run::Node).then(|| find(families, registry.full_name(id)));
+                    matches!(row.run, Run::Node).then(|| find(commands, registry.full_name(id)));
                 let exec = match row.run {
                     Run::Data(run) => Exec::Data(run),
                     Run::Container => Exec::Container,
@@ -163,6 +165,21 @@ impl CommandTable {
     }
 }
 
+/// The node's own commands, and those of the features.
+fn with_features(
+    families: &[&'static [NodeCommand]],
+    features: &[Box<dyn Feature>],
+) -> Vec<NodeCommand> {
+    let mut commands = families.concat();
+    commands.extend(features.iter().flat_map(|feature| feature.commands()));
+    for (name, added) in features.iter().filter_map(|feature| feature.subcommands()) {
+        let container = commands.iter_mut().find(|command| command.row.name == name);
+        let container = container.unwrap_or_else(|| panic!("there is no container {name}"));
+        container.subcommands = [added, container.subcommands].concat().leak();
+    }
+    commands
+}
+
 fn with_subcommands(command: &'static NodeCommand) -> &'static Command {
     if command.subcommands.is_empty() {
         return &command.row;
@@ -172,13 +189,12 @@ fn with_subcommands(command: &'static NodeCommand) -> &'static Command {
 }
 
 /// The node command or subcommand with this full name.
-fn find(families: &[&'static [NodeCommand]], name: &str) -> &'static NodeCommand {
+fn find(commands: &'static [NodeCommand], name: &str) -> &'static NodeCommand {
     let (top, sub_name) = match name.split_once('|') {
         Some((top, sub_name)) => (top, Some(sub_name)),
         None => (name, None),
     };
-    let command =
-        families.iter().flat_map(|family| family.iter()).find(|command| command.row.name == top);
+    let command = commands.iter().find(|command| command.row.name == top);
     let command = match sub_name {
         None => command,
         Some(sub_name) => command

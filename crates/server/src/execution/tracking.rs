@@ -4,9 +4,32 @@ use std::sync::atomic::{Ordering, fence};
 
 use slotward_types::slot_of;
 
+use crate::execution::conn::Conn;
 use crate::execution::context::ExecutionContext;
 use crate::execution::pipeline::Request;
+use crate::node::Node;
 use crate::services::clients::mark;
+
+/// All client flags related to tracking.
+pub(crate) const TRACKING_FLAGS: u32 =
+    mark::TRACKING | mark::BROADCAST | mark::NO_LOOP | mark::REDIRECT_BROKEN;
+
+impl Conn {
+    /// Disables tracking.
+    pub(crate) fn disable_tracking(&mut self, node: &Node) {
+        let Some(state) = self.tracking.take() else { return };
+        for prefix in &state.prefixes {
+            node.tracking.remove_prefix(self.client.id, prefix);
+        }
+        self.client.set_flag(TRACKING_FLAGS, false);
+        self.client.redirect_id.store(0, Ordering::Relaxed);
+        if node.tracking.clients.fetch_sub(1, Ordering::SeqCst) == 1 {
+            // No tracking clients remain.
+            let slots = node.tracking.table.slots();
+            slots.into_iter().for_each(|slot| node.tracking.invalidate_slot(slot));
+        }
+    }
+}
 
 impl ExecutionContext<'_> {
     /// Adds the keys read by a command to the tracking table. Their slots must be locked.

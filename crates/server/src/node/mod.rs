@@ -2,6 +2,7 @@
 
 pub(crate) mod cluster_change;
 pub(crate) mod directory;
+pub(crate) mod feature;
 pub(crate) mod live;
 mod log_chunks;
 mod member_auth;
@@ -12,6 +13,8 @@ mod replication_limits;
 pub(crate) mod role;
 pub(crate) mod shutdown;
 mod subsystems;
+#[cfg(test)]
+pub(crate) mod testing;
 pub(crate) mod tier;
 
 use std::future::Future;
@@ -37,6 +40,7 @@ use crate::execution::command_table::CommandTable;
 use crate::execution::in_sync::InSync;
 use crate::execution::script::Scripts;
 use crate::execution::worker::{Inbox, Job, Worker};
+use crate::node::feature::Feature;
 use crate::node::live::{LiveSettings, database_count};
 use crate::node::memory::MemoryState;
 use crate::node::role::{RoleView, RoleWord};
@@ -78,6 +82,8 @@ pub(crate) struct Node {
 
     /// All commands.
     pub(crate) commands: CommandTable,
+    /// The features that the server has registered.
+    pub(crate) features: Vec<Box<dyn Feature>>,
     /// The data.
     pub(crate) keyspace: &'static Keyspace,
     /// The worker barrier.
@@ -152,6 +158,15 @@ impl Default for Host {
     }
 }
 
+/// Opens listeners with new settings. The server provides these, because it accepts the connections.
+#[derive(Clone, Copy)]
+pub(crate) struct Rebind {
+    /// For `port` and `bind`.
+    pub(crate) client_port: fn(&Arc<Node>, &Settings) -> anyhow::Result<()>,
+    /// For `proxy-port` and `proxy-read-port`.
+    pub(crate) proxy_ports: fn(&Arc<Node>, &Settings) -> anyhow::Result<()>,
+}
+
 /// Parameters for constructing a node.
 pub(crate) struct NodeParams {
     /// The settings.
@@ -168,8 +183,12 @@ pub(crate) struct NodeParams {
     pub(crate) sentinel_group: Option<SentinelGroup>,
     /// Hooks of the host process.
     pub(crate) host: Host,
-    /// All commands.
+    /// All commands, including those of the features.
     pub(crate) commands: CommandTable,
+    /// The features.
+    pub(crate) features: Vec<Box<dyn Feature>>,
+    /// How to open the ports again after a change of settings.
+    pub(crate) rebind: Rebind,
 }
 
 /// A node released from sentinel control keeps the ACL users that the sentinels distributed.
@@ -217,7 +236,7 @@ impl Node {
             memory: MemoryState::new(),
             tier: OnceLock::new(),
             housekeeping: Housekeeping::new(lazy_free),
-            network: Network::new(&settings)?,
+            network: Network::new(&settings, params.rebind)?,
             acl,
             pause: Pause::default(),
             tracking: Tracking::new(keyspace, clients.clone(), pubsub.clone()),
@@ -236,6 +255,7 @@ impl Node {
             stats: Stats::new(threads, commands.capacity()),
             observe: Observe::default(),
             commands,
+            features: params.features,
             clients,
             held_replies,
             pubsub,
@@ -501,6 +521,11 @@ impl Node {
         }
         let number = argv.get(1).and_then(parse_integer).and_then(|it| u16::try_from(it).ok());
         number.filter(|number| *number < self.keyspace.databases()).map_or(db, DbIndex)
+    }
+
+    /// Whether queries on this node may have to wait for an index build.
+    pub(crate) fn is_indexing(&self) -> bool {
+        self.search.is_any_scanning() && !self.live.load().settings.search_partial_results
     }
 
     /// Whether the node is part of a cluster.

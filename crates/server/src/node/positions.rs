@@ -39,65 +39,63 @@ pub(crate) fn new_era() -> Era {
     Era(u64::from_le_bytes(random_bytes()))
 }
 
-impl Counter {
-    /// Returns `false` at a record that ends counting. `slot` is the unit's only slot, if known.
-    #[inline]
-    fn count(&mut self, node: &Node, unit: &Unit<'_>, slot: Option<Slot>) -> bool {
-        if !unit.is_empty() {
-            let scope = |db, argv: Args<'_>| match slot {
-                Some(slot) => Scope::Slot(slot),
-                None => node.scope_of(node.is_cluster(), db, argv),
-            };
-            self.positions.count(unit.bytes(), || unit.commands(), scope, &mut self.block);
-            self.end = unit.end;
-            if self.block.len() >= BLOCK_BYTES {
-                self.end_block(node);
-            }
-        } else if let Some(record) = Record::from_unit(unit.bytes()) {
-            let stops = record == Record::Stop;
-            self.positions.apply(record);
-            self.end = unit.end;
-            return !stops;
+/// Returns `false` at a record that ends counting. `slot` is the unit's only slot, if known.
+#[inline]
+fn count(counter: &mut Counter, node: &Node, unit: &Unit<'_>, slot: Option<Slot>) -> bool {
+    if !unit.is_empty() {
+        let scope = |db, argv: Args<'_>| match slot {
+            Some(slot) => Scope::Slot(slot),
+            None => node.scope_of(node.is_cluster(), db, argv),
+        };
+        counter.positions.count(unit.bytes(), || unit.commands(), scope, &mut counter.block);
+        counter.end = unit.end;
+        if counter.block.len() >= BLOCK_BYTES {
+            end_block(counter, node);
         }
-        true
+    } else if let Some(record) = Record::from_unit(unit.bytes()) {
+        let stops = record == Record::Stop;
+        counter.positions.apply(record);
+        counter.end = unit.end;
+        return !stops;
     }
+    true
+}
 
-    fn end_block(&mut self, node: &Node) {
-        if !self.block.is_empty() {
-            node.regions.log.append(self.block.take(), self.end);
-        }
+fn end_block(counter: &mut Counter, node: &Node) {
+    if !counter.block.is_empty() {
+        node.regions.log.append(counter.block.take(), counter.end);
     }
+}
 
-    fn attach(&mut self, node: &Node) {
-        self.end_block(node);
-        let (reader, point) = node.replication.read_from_end();
-        // A gap would invalidate every position. Writers wait instead: see `Node::wait_for_counter`.
-        reader.exempt_from_lag_limit();
-        self.end = point.offset;
-        self.source = Some((reader, point.db.unwrap_or(0)));
-        node.regions.set_counted(Some(point.offset));
-    }
+fn attach(counter: &mut Counter, node: &Node) {
+    end_block(counter, node);
+    let (reader, point) = node.replication.read_from_end();
+    // A gap would invalidate every position. Writers wait instead: see `Node::wait_for_counter`.
+    reader.exempt_from_lag_limit();
+    counter.end = point.offset;
+    counter.source = Some((reader, point.db.unwrap_or(0)));
+    node.regions.set_counted(Some(point.offset));
+}
 
-    /// Counts up to the end of the replication log. Returns `None` if counting has ended, or the
-    /// log was reset.
-    fn catch_up(&mut self, node: &Node) -> Option<()> {
-        let Some((mut reader, mut db)) = self.source.take() else { return Some(()) };
-        let end = node.replication.offset();
-        while reader.position() < end || reader.is_lost() {
-            for chunk in log_chunks::parse_next(node, &mut reader, &mut db)? {
-                for (unit, slot) in chunk.units() {
-                    if !self.count(node, &unit, slot) {
-                        return None;
-                    }
+/// Counts up to the end of the replication log. Returns `None` if counting has ended, or the
+/// log was reset.
+fn catch_up(counter: &mut Counter, node: &Node) -> Option<()> {
+    let Some((mut reader, mut db)) = counter.source.take() else { return Some(()) };
+    let end = node.replication.offset();
+    while reader.position() < end || reader.is_lost() {
+        for chunk in log_chunks::parse_next(node, &mut reader, &mut db)? {
+            for (unit, slot) in chunk.units() {
+                if !count(counter, node, &unit, slot) {
+                    return None;
                 }
             }
-            reader.release();
-            node.regions.set_counted(Some(reader.position()));
         }
-        self.end_block(node);
-        self.source = Some((reader, db));
-        Some(())
+        reader.release();
+        node.regions.set_counted(Some(reader.position()));
     }
+    end_block(counter, node);
+    counter.source = Some((reader, db));
+    Some(())
 }
 
 impl Node {
@@ -154,7 +152,7 @@ impl Node {
         let empty = Counter::default();
         let mut counter = state.counter.lock();
         // Counting has ended or has missed part of the log, so no position can be trusted.
-        if counter.take_if(|counter| counter.catch_up(self).is_none()).is_some() {
+        if counter.take_if(|counter| catch_up(counter, self).is_none()).is_some() {
             state.log.discard();
         }
         if counter.is_none() {
@@ -207,7 +205,7 @@ impl Node {
     fn new_counter(&self) -> Counter {
         let mut counter = Counter::default();
         if self.regions.started.get().is_some() {
-            counter.attach(self);
+            attach(&mut counter, self);
         }
         self.regions.changed.send_replace(());
         counter
@@ -229,13 +227,13 @@ impl Node {
         if counter.is_none() && unit.is_empty() && Record::from_unit(unit.bytes()).is_some() {
             *counter = Some(Counter::default());
         }
-        counter.take_if(|counter| !counter.count(self, unit, None));
+        counter.take_if(|counter| !count(counter, self, unit, None));
     }
 
     /// Continues from the loaded positions.
     pub(crate) fn start_counting(&self) {
         self.regions.started.get_or_init(|| {
-            self.regions.counter.lock().iter_mut().for_each(|counter| counter.attach(self))
+            self.regions.counter.lock().iter_mut().for_each(|counter| attach(counter, self))
         });
         self.count_units();
     }

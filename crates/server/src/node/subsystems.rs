@@ -10,7 +10,7 @@ use slotward_config::{Config, Settings};
 use slotward_topology::SlotMap;
 use tokio::runtime::Handle;
 
-use super::{Host, SentinelFiles};
+use super::{Host, Rebind, SentinelFiles};
 use crate::cluster::control::{
     ControlHandle, SentinelGroup, SentinelHellos, SentinelHost, SentinelLauncher,
 };
@@ -174,10 +174,12 @@ pub(crate) struct Network {
     pub(crate) cached_sockets: CachedSockets,
     /// The runtime that accepts connections, once started.
     pub(crate) accept_runtime: OnceLock<Handle>,
+    /// How to open the ports again.
+    pub(crate) rebind: Rebind,
 }
 
 impl Network {
-    pub(super) fn new(settings: &Settings) -> anyhow::Result<Network> {
+    pub(super) fn new(settings: &Settings, rebind: Rebind) -> anyhow::Result<Network> {
         Ok(Network {
             security: Security::new(settings)?,
             listen_sockets: ListenSockets::default(),
@@ -185,6 +187,7 @@ impl Network {
             proxy: Proxy::default(),
             cached_sockets: CachedSockets::default(),
             accept_runtime: OnceLock::new(),
+            rebind,
         })
     }
 }

@@ -8,12 +8,14 @@
 
 pub(crate) mod active;
 mod backfill;
+mod commands;
 mod connection;
 mod copy;
 mod definitions;
 mod dial;
 mod encrypted;
 mod exchange;
+mod feature;
 mod follower;
 mod master;
 mod members;
@@ -39,6 +41,7 @@ use slotward_tasks::spawn_local;
 use tokio::task::JoinHandle;
 
 pub(crate) use dial::own_endpoint;
+pub(crate) use feature::RegionsFeature;
 use master::Master;
 pub(crate) use pairing::{FollowOptions, follow, unfollow};
 pub(crate) use status::{info, node_status, peer_status, region_status};
@@ -63,7 +66,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(10);
 ///
 /// # Errors
 /// If the certificates cannot be loaded.
-pub(crate) fn start(node: &Arc<Node>, listeners: Option<Vec<TcpListener>>) -> anyhow::Result<()> {
+fn start(node: &Arc<Node>, listeners: Option<Vec<TcpListener>>) -> anyhow::Result<()> {
     node.start_counting();
     node.spawn_on_applier(supervise);
     node.spawn_on_applier(active::supervise);
@@ -71,7 +74,7 @@ pub(crate) fn start(node: &Arc<Node>, listeners: Option<Vec<TcpListener>>) -> an
 }
 
 /// Completes the region log at shutdown.
-pub(crate) fn finish(node: &Node) {
+fn finish(node: &Node) {
     if node.regions.is_counting() {
         node.count_units();
         write_log(node);

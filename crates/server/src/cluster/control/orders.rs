@@ -16,13 +16,14 @@ use super::{ClusterChangeError, changes, demotion, release};
 use crate::cluster::control;
 use crate::cluster::open_slots;
 use crate::cluster::users;
+use crate::execution::script;
 use crate::execution::{self, blocking};
 use crate::node::Node;
 use crate::persistence::rollback;
 use crate::platform::clock;
 use crate::replication::FollowOrder;
 use crate::services::pause::Paused;
-use crate::{commands::settings, execution::script};
+use crate::settings;
 
 /// Maximum time that commands are paused during a master change.
 const PAUSE_MAX: Millis = Millis(1000);

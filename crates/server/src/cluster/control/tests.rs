@@ -12,33 +12,11 @@ use super::changes::{ChangeContext, Plan, plan};
 use super::local::LocalAuthority;
 use super::state_file::StateFile;
 use super::{ClusterChange, Member, registration};
-use crate::execution::command_table::CommandTable;
-use crate::node::{Node, NodeParams};
-
-fn config(settings: &[(&str, &str)]) -> Config {
-    let mut config = Config::new();
-    for (name, value) in settings {
-        config.force_set(name, value).unwrap();
-    }
-    config
-}
+use crate::node::Node;
+use crate::node::testing::{self, config};
 
 fn node() -> Arc<Node> {
-    Node::new(NodeParams {
-        config: config(&[("cluster-enabled", "yes")]),
-        config_file: String::new(),
-        workers: 1,
-        seed: [1, 2, 3, 4],
-        slot_map: SlotMap::new(Arc::new(Topology::default()), None),
-        sentinel_group: None,
-        host: crate::Host::default(),
-        commands: CommandTable::new(
-            &crate::commands::all(),
-            slotward_config::Config::new().settings(),
-        )
-        .unwrap(),
-    })
-    .unwrap()
+    testing::node(&[("cluster-enabled", "yes")])
 }
 
 fn me() -> Member {

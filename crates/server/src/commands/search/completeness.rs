@@ -14,7 +14,6 @@ use super::index_not_found;
 use super::query::yield_to_clients;
 use crate::cluster::fan_out::SHARD_WAIT_MAX;
 use crate::execution::call::NodeCall;
-use crate::node::Node;
 use crate::platform::clock;
 use crate::search::feed::IndexProgress;
 use crate::search::{Search, SearchIndex};
@@ -22,13 +21,6 @@ use crate::search::{Search, SearchIndex};
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// Maximum build time in a transaction or script, which blocks all other clients.
 const LOCKED_BUILD_MAX: Duration = Duration::from_millis(500);
-
-impl Node {
-    /// Whether queries on this node may have to wait for an index build.
-    pub(crate) fn is_indexing(&self) -> bool {
-        self.search.is_any_scanning() && !self.live.load().settings.search_partial_results
-    }
-}
 
 /// Waits until the index can answer a query with these arguments completely. Returns the index, or
 /// the one that has replaced it.

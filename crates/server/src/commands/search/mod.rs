@@ -8,6 +8,7 @@ mod definitions;
 mod dictionaries;
 mod documents;
 pub(crate) mod fan_out;
+mod feature;
 mod hits;
 mod hybrid;
 mod index_stats;
@@ -35,12 +36,11 @@ use slotward_keyspace::DbIndex;
 use slotward_resp::Args;
 
 use self::completeness::complete_index;
-use crate::commands::row;
 use crate::execution::call::{Handler, NodeCall, NodeCommand};
+use crate::execution::rows::row;
 use crate::platform::clock;
 use crate::search::SearchIndex;
-pub(crate) use summary::write_summary;
-pub(crate) use temporary::drop_idle_indexes;
+pub(crate) use feature::SearchFeature;
 
 const WRITE: Flags = Flags::WRITE.union(Flags::DENYOOM);
 const INDEX: Arg = Arg::string("index");

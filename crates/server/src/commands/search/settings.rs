@@ -6,8 +6,8 @@ use slotward_search::{Dialect, PatternLimits, Scorer, Settings};
 use slotward_types::glob_match;
 
 use super::warnings::TIMED_OUT;
-use crate::commands::settings::change;
 use crate::execution::call::{CommandResult, NodeCall};
+use crate::settings::change;
 
 /// The source of an option's value.
 enum Source {

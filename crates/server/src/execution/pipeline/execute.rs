@@ -8,6 +8,7 @@ use slotward_keyspace::{Db, DbEvents, Locked};
 use slotward_resp::Args;
 
 use super::{Ready, Request};
+use crate::execution::acl::allows_indirect;
 use crate::execution::call::{CommandResult, Exec, NodeCall};
 use crate::execution::context::ExecutionContext;
 
@@ -110,9 +111,9 @@ impl ExecutionContext<'_> {
             db.set_access_tracking(false);
         }
 
-        let account = &self.conn.account;
+        let account = self.conn.account.as_deref();
         let allows = |access: IndirectAccess<'_>| {
-            account.as_ref().is_none_or(|account| account.allows(node, index, request.argv, access))
+            allows_indirect(node, account, index, request.argv, access)
         };
         let mut call = Call {
             argv: request.argv,

@@ -5,21 +5,18 @@ use std::sync::Arc;
 use std::task::Waker;
 
 use slotward_commands::{CommandLookup, Effects, EventClass};
-use slotward_config::Config;
 use slotward_keyspace::Locked;
 use slotward_modules::CallOptions;
 use slotward_resp::{OwnedArgs, Reply};
-use slotward_topology::{SlotMap, Topology};
 use slotward_types::slot_of;
 
 use super::{Check, ModuleCaller, Origin, Request, ScriptCaller, Stop};
 use crate::execution::admission::Admission;
-use crate::execution::command_table::CommandTable;
 use crate::execution::conn::Conn;
 use crate::execution::context::{ExecutionContext, Wait};
 use crate::execution::transaction::Transaction;
 use crate::execution::worker::Worker;
-use crate::node::{Host, Node, NodeParams};
+use crate::node::{Node, testing};
 use crate::platform::clock::Ticks;
 use crate::services::clients::Client;
 use crate::services::pause::{Paused, UNTIL_RELEASED};
@@ -76,7 +73,6 @@ fn expectations(transaction: &Transaction) -> Vec<(&'static str, Origin<'_>, &'s
 }
 
 fn node_in(condition: Option<Condition>) -> Arc<Node> {
-    let mut config = Config::new();
     let setting = match condition {
         Some(Condition::NotLoggedIn) => Some(("requirepass", "secret")),
         Some(Condition::NoReplicas) => Some(("min-replicas-to-write", "1")),
@@ -84,20 +80,7 @@ fn node_in(condition: Option<Condition>) -> Arc<Node> {
         Some(Condition::SlotNotServed) => Some(("cluster-enabled", "yes")),
         _ => None,
     };
-    if let Some((name, value)) = setting {
-        config.force_set(name, value).unwrap();
-    }
-    let node = Node::new(NodeParams {
-        commands: CommandTable::new(&[], config.settings()).unwrap(),
-        config,
-        config_file: String::new(),
-        workers: 1,
-        seed: [1, 2, 3, 4],
-        slot_map: SlotMap::new(Arc::new(Topology::default()), None),
-        sentinel_group: None,
-        host: Host::default(),
-    })
-    .unwrap();
+    let node = testing::node(setting.as_slice());
     node.persistence.loading.end();
     node.measure_memory();
     if condition == Some(Condition::Pause) {

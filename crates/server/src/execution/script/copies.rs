@@ -12,6 +12,7 @@ use slotward_resp::{Args, Reply};
 use slotward_types::{Slot, UnixMillis};
 
 use super::host::{CallError, ScriptHost, ScriptWait};
+use crate::execution::acl::allows_indirect;
 use crate::execution::call::{CommandResult, Exec, Handler};
 use crate::execution::context::ExecutionContext;
 use crate::execution::pipeline::{Admitted, DataHandler, Request};
@@ -73,11 +74,7 @@ impl DebugSandbox {
             let now = context.admission.now;
             let policy = ExpiryPolicy::Delete;
             let allows = |access: slotward_commands::IndirectAccess<'_>| {
-                context
-                    .conn
-                    .account
-                    .as_ref()
-                    .is_none_or(|user| user.allows(context.node, db, argv, access))
+                allows_indirect(context.node, context.conn.account.as_deref(), db, argv, access)
             };
             let mut call = Call {
                 argv,

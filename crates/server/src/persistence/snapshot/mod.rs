@@ -99,7 +99,7 @@ impl PreparedSnapshot {
         let live = node.live.load();
         let settings = &live.settings;
         let preamble = Preamble {
-            redis_version: crate::REDIS_VERSION.to_owned(),
+            redis_version: slotward_types::REDIS_VERSION.to_owned(),
             created_at: clock::unix_now(),
             memory_bytes: node.data_bytes(),
             ..Preamble::default()

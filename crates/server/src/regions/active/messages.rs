@@ -21,6 +21,7 @@ use super::HEARTBEAT_INTERVAL;
 use super::membership::NOT_ACTIVE;
 use super::protocol::{Envelope, LinkMessage, Purpose};
 use super::route::Destination;
+use crate::cluster;
 use crate::execution::worker::Worker;
 use crate::node::Node;
 use crate::regions::RETRY_DELAY;
@@ -176,7 +177,7 @@ pub(super) async fn publish(worker: &Worker, master: &Master, messages: Vec<Mess
         let _barrier = worker.participant.enter();
         node.pubsub.publish(scope, &channel, &text, || {
             if node.is_cluster() {
-                node.pubsub.links.send(node, scope, &channel, &text);
+                cluster::pubsub::send(node, scope, &channel, &text);
             } else if master.may_append() && node.replication.is_propagating() {
                 let command = OwnedArgs::from_iter([name.as_bytes(), &channel[..], &text[..]]);
                 node.replication

@@ -1,4 +1,4 @@
-//! The node's state for replication between regions. The links are in `crate::regions`.
+//! The node's state for replication between regions. The links are in the crate `node-regions`.
 //!
 //! Rule numbers refer to docs/internals/cross-region.md.
 

@@ -10,6 +10,7 @@ use slotward_resp::{Args, OwnedArgs, Reply};
 use slotward_types::{ModuleValue, UnixMillis, slot_of};
 
 use super::effects::{Journal, ValueChange};
+use crate::execution::acl::allows_indirect;
 use crate::execution::call::Exec;
 use crate::execution::pipeline::{Admitted, Check, ModuleCaller, Origin, Request, Stop};
 use crate::execution::script::host::{CallError, ScriptHost};
@@ -107,7 +108,7 @@ impl ModuleHost<'_, '_> {
         let exceeds_flags = writes && self.journal.command.row.flags.contains(Flags::READ);
         let access = if writes { IndirectAccess::Write(key) } else { IndirectAccess::Read(key) };
         if (!exceeds_flags && is_declared())
-            || account.allows(context.node, context.conn.db, self.argv, access)
+            || allows_indirect(context.node, Some(account), context.conn.db, self.argv, access)
         {
             return Ok(());
         }

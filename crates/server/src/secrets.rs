@@ -11,10 +11,10 @@ use slotward_acl::{DEFAULT_USER, PasswordHash};
 use slotward_commands::CmdError;
 use slotward_config::{Config, SharedSettings, bytes_of, text_of};
 
-use super::shared;
 use crate::cluster::control;
 use crate::node::Node;
 use crate::services::secret_record::{self, RECORDED};
+use crate::settings::shared;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 

@@ -4,7 +4,6 @@
 //! Changes are atomic: on failure, the error names the setting and earlier side effects are rolled
 //! back.
 
-pub(crate) mod external;
 pub(crate) mod shared;
 pub(crate) mod write_block;
 
@@ -15,8 +14,6 @@ use std::sync::atomic::{AtomicI32, Ordering};
 
 use slotward_config::{Config, Setting, Settings};
 
-use crate::connections::listen;
-use crate::connections::proxy_ports;
 use crate::execution::worker::Worker;
 use crate::node::Node;
 use crate::persistence::encryption;
@@ -84,18 +81,22 @@ const EFFECTS: &[Effect] = &[
         "port",
         |old, new| old.port != new.port,
         |node, new| {
-            rebind(node, new).map_err(|_| "Unable to listen on this port. Check server logs.")
+            (node.network.rebind.client_port)(node, new)
+                .map_err(|_| "Unable to listen on this port. Check server logs.")
         },
     ),
     (
         "bind",
         |old, new| old.bind != new.bind && old.port == new.port,
-        |node, new| rebind(node, new).map_err(|_| "Failed to bind to specified addresses."),
+        |node, new| {
+            (node.network.rebind.client_port)(node, new)
+                .map_err(|_| "Failed to bind to specified addresses.")
+        },
     ),
     ("proxy-read-port", |old, new| old.proxy_read_port != new.proxy_read_port, rebind_proxy_ports),
     (
         "proxy-port",
-        |old, new| old.proxy_read_port == new.proxy_read_port && proxy_ports::differ(old, new),
+        |old, new| old.proxy_read_port == new.proxy_read_port && proxy_listeners_differ(old, new),
         rebind_proxy_ports,
     ),
     (
@@ -109,8 +110,22 @@ const EFFECTS: &[Effect] = &[
     ),
 ];
 
+/// Whether the proxy ports must be opened again.
+fn proxy_listeners_differ(old: &Settings, new: &Settings) -> bool {
+    let summary = |settings: &Settings| {
+        (
+            settings.proxy_port,
+            settings.proxy_read_port,
+            settings.tls_port != 0,
+            settings.tcp_keepalive,
+        )
+    };
+    summary(old) != summary(new) || old.bind != new.bind
+}
+
 fn rebind_proxy_ports(node: &Arc<Node>, new: &Settings) -> Result<(), &'static str> {
-    let result = proxy_ports::rebind(node, new).inspect_err(|error| tracing::warn!("{error:#}"));
+    let result = (node.network.rebind.proxy_ports)(node, new)
+        .inspect_err(|error| tracing::warn!("{error:#}"));
     result.map_err(|_| "Unable to listen on this port. Check server logs.")
 }
 
@@ -200,14 +215,6 @@ fn apply(node: &Arc<Node>, old: &Settings, new: &Settings) -> Result<(), Rejecte
         }
     }
     Ok(())
-}
-
-/// Rebinds to the configured addresses. The old listeners are closed first, because the addresses
-/// may overlap.
-fn rebind(node: &Arc<Node>, settings: &Settings) -> anyhow::Result<()> {
-    node.network.listen_sockets.close();
-    let listeners = listen::open_tcp(settings).inspect_err(|error| tracing::warn!("{error:#}"))?;
-    listen::serve(node, listeners)
 }
 
 /// The process's original `oom_score_adj`.

@@ -120,7 +120,7 @@ pub(crate) fn remove_cached(node: &Node) {
 }
 
 /// Reads the cached shared settings.
-pub(super) fn cached(settings: &Settings) -> SharedSettings {
+pub(crate) fn cached(settings: &Settings) -> SharedSettings {
     SharedSettings::parse(&key_store().read_to_string(&path(settings)).unwrap_or_default())
 }
 

@@ -5,10 +5,10 @@ use slotward_keyspace::DbIndex;
 use slotward_regions::active::ActiveStatus;
 use slotward_types::slot_of;
 
-use super::foreign_moves::{delete_slot, require_replay};
-use super::slotward::subcommand;
-use super::{ADMIN, db_index};
 use crate::execution::call::{CommandResult, Handler, HandlerFuture, NodeCall, NodeCommand};
+use crate::execution::replayed::{delete_slot, require_replay};
+use crate::execution::rows::internal_subcommand as subcommand;
+use crate::execution::rows::{ADMIN, db_index};
 use crate::regions::active;
 use crate::regions::{self, FollowOptions, SwitchKind};
 
@@ -24,7 +24,11 @@ const fn remote(
     }
 }
 
-pub(super) const FOLLOW: NodeCommand = NodeCommand::new(
+/// The subcommands of `SLOTWARD` for regions.
+pub(super) const SUBCOMMANDS: &[NodeCommand] =
+    &[FOLLOW, UNFOLLOW, SWITCH, JOIN, LEAVE, REGIONS, REGION_PORT, EMPTY, VERIFY];
+
+const FOLLOW: NodeCommand = NodeCommand::new(
     remote(
         "follow",
         -2,
@@ -39,12 +43,12 @@ pub(super) const FOLLOW: NodeCommand = NodeCommand::new(
     Handler::Async(follow),
 );
 
-pub(super) const UNFOLLOW: NodeCommand = NodeCommand::new(
+const UNFOLLOW: NodeCommand = NodeCommand::new(
     remote("unfollow", 2, "Makes this region independent of the other one.", &[]).audited(),
     Handler::Async(unfollow),
 );
 
-pub(super) const SWITCH: NodeCommand = NodeCommand::new(
+const SWITCH: NodeCommand = NodeCommand::new(
     remote(
         "switch",
         -2,
@@ -55,7 +59,7 @@ pub(super) const SWITCH: NodeCommand = NodeCommand::new(
     Handler::Async(switch),
 );
 
-pub(super) const JOIN: NodeCommand = NodeCommand::new(
+const JOIN: NodeCommand = NodeCommand::new(
     remote(
         "joinregion",
         -3,
@@ -66,7 +70,7 @@ pub(super) const JOIN: NodeCommand = NodeCommand::new(
     Handler::Async(join),
 );
 
-pub(super) const LEAVE: NodeCommand = NodeCommand::new(
+const LEAVE: NodeCommand = NodeCommand::new(
     remote(
         "leaveregion",
         -2,
@@ -77,7 +81,7 @@ pub(super) const LEAVE: NodeCommand = NodeCommand::new(
     Handler::Async(leave),
 );
 
-pub(super) const REGIONS: NodeCommand = NodeCommand::new(
+const REGIONS: NodeCommand = NodeCommand::new(
     remote(
         "regions",
         -2,
@@ -92,7 +96,7 @@ pub(super) const REGIONS: NodeCommand = NodeCommand::new(
     Handler::Async(status),
 );
 
-pub(super) const VERIFY: NodeCommand = NodeCommand::new(
+const VERIFY: NodeCommand = NodeCommand::new(
     remote(
         "verify",
         -3,
@@ -106,12 +110,12 @@ pub(super) const VERIFY: NodeCommand = NodeCommand::new(
     Handler::Async(verify),
 );
 
-pub(super) const REGION_PORT: NodeCommand = NodeCommand::new(
+const REGION_PORT: NodeCommand = NodeCommand::new(
     subcommand("regionport", 2, "Returns this node's region port and announced address.", &[]),
     Handler::Immediate(region_port),
 );
 
-pub(super) const EMPTY: NodeCommand = NodeCommand::new(
+const EMPTY: NodeCommand = NodeCommand::new(
     Command {
         flags: Flags::ADMIN.union(Flags::WRITE).union(Flags::NOSCRIPT),
         keys: &[KeySpec::at(2, Access::REMOVE)],
