@@ -236,6 +236,30 @@ def test_a_transaction_that_was_queued_before_a_handover_is_redirected(cluster, 
     old.call("CONFIG", "SET", "maxmemory", 0)
 
 
+def test_clients_are_not_refused_in_a_handover_that_has_waited_for_a_script(cluster):
+    old, new = cluster.owner, replica_of(cluster, cluster.owner)
+    other_key = next(key for key in map(str, itertools.count()) if cluster.master_of(key) is old)
+    # A change to a large value cannot be undone, so the handover must let the script end.
+    script = """redis.call('APPEND', KEYS[1], 'x')
+                local info
+                repeat info = redis.call('INFO', 'clients') until string.find(info, 'blocked_clients:[1-9]')
+                repeat info = redis.call('INFO', 'clients') until string.find(info, 'blocked_clients:0')"""
+    old.call("SET", "b", "x" * 100_000)
+    holder, client = Connection(old.port), Connection(old.port)
+    holder.send_all([["EVAL", script, 1, "b"]])
+
+    def read_until_refused():
+        while not isinstance(reply := client.call("GET", other_key), Error):
+            pass
+        return reply
+
+    with concurrent.futures.ThreadPoolExecutor() as pool:
+        first_error = pool.submit(read_until_refused)
+        # The script ends when the reader's pause has.
+        hand_over(cluster, new)
+        assert fails(first_error.result(), "MOVED")
+
+
 def test_a_handover_does_not_wait_for_a_transaction_that_it_has_paused(cluster):
     old, new = cluster.owner, replica_of(cluster, cluster.owner)
     other_key = next(key for key in map(str, itertools.count()) if cluster.master_of(key) is old)

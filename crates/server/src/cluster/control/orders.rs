@@ -284,11 +284,13 @@ impl DataPlaneControl {
         if node.role.load().is_master() {
             node.cluster.maintenance.begin_handover(&node.pubsub, &node.maintenance_context());
         }
-        let until = clock::boot_now() + PAUSE_MAX;
+        let hold = || node.pause.hold(Paused::Everything, clock::boot_now() + PAUSE_MAX);
         // Commands waiting on a paused slot must not execute when its move is abandoned.
-        node.pause.hold(Paused::Everything, until);
+        hold();
         node.cluster.moves.step_down().await;
-        node.barrier.run(|| node.pause.hold(Paused::Everything, until)).await;
+        // The pause starts again here. A slow script may have used it up, and clients would then be
+        // refused between the end of the lease and the news of the successor.
+        node.barrier.run(hold).await;
         // Replies still pending after this are dropped with the lease.
         node.role.set_draining(true);
         node.flush_replies().await;
