@@ -8,30 +8,33 @@ use std::time::Duration;
 
 use anyhow::Context;
 use slotward_config::{Config, Settings};
+use slotward_indexer as search;
+use slotward_node::cluster::control::SentinelGroup;
+use slotward_node::cluster::{control, users};
+use slotward_node::execution::command_table::CommandTable;
+use slotward_node::execution::{expiry, tier};
+use slotward_node::node::feature::Feature;
+use slotward_node::node::{Host, Node, NodeParams, Rebind};
+use slotward_node::persistence::{aof, dir_lock, encryption, loading, saves};
+use slotward_node::replication;
+use slotward_node::settings;
+use slotward_node_base::platform::{clock, descriptors, machine, memory, threads};
+use slotward_node_base::services::release_marker;
+use slotward_node_base::services::tier::Tier;
+use slotward_node_commands as commands;
+use slotward_node_regions::RegionsFeature;
+use slotward_node_search::SearchFeature;
 use slotward_system::PidFile;
 use slotward_topology::{SlotMap, Topology};
 use tokio::sync::mpsc;
 
-use crate::cluster::control::SentinelGroup;
-use crate::cluster::{control, users};
-use crate::commands;
-use crate::commands::search::SearchFeature;
+use crate::VERSION;
 use crate::connections::listen::{self, Listener};
-use crate::connections::{proxy_ports, worker};
-use crate::execution::command_table::CommandTable;
-use crate::execution::{defrag, expiry, tier};
-use crate::node::feature::Feature;
-use crate::node::{Host, Node, NodeParams, Rebind};
-use crate::persistence::{aof, dir_lock, encryption, loading, saves};
-use crate::platform::{clock, descriptors, machine, memory, threads};
-use crate::regions::RegionsFeature;
-use crate::search;
+use crate::connections::{proxy_ports, tls, worker};
 use crate::secrets::ExternalSecrets;
-use crate::services::release_marker;
-use crate::services::tier::Tier;
-use crate::settings;
 use crate::stop::{Exit, Signals, wait_for_shutdown};
-use crate::{VERSION, http, replication, timers};
+use crate::timers;
+use crate::{defrag, http};
 
 /// The time at startup during which connections wait in the backlog instead of getting `LOADING`.
 const LOADING_GRACE: Duration = Duration::from_millis(50);
@@ -95,7 +98,7 @@ pub fn run(
     tracing::info!("Ready to accept connections tcp (port {port}, {workers} workers)");
     ready();
     let exit = runtime.block_on(wait_for_shutdown(&node, &mut signals));
-    crate::persistence::disk_monitor::guard_exit(&node);
+    slotward_node::persistence::disk_monitor::guard_exit(&node);
     node.cluster.sentinel_host.stop();
     node.process.shutdown.begin();
     node.network.listen_sockets.close();
@@ -167,7 +170,11 @@ fn standalone_params(
     Ok(NodeParams {
         commands: table,
         features,
-        rebind: Rebind { client_port: listen::rebind, proxy_ports: proxy_ports::rebind },
+        rebind: Rebind {
+            client_port: listen::rebind,
+            proxy_ports: proxy_ports::rebind,
+            tls: tls::on_settings,
+        },
         config,
         config_file: String::new(),
         workers,

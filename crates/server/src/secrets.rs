@@ -10,11 +10,10 @@ use std::time::Duration;
 use slotward_acl::{DEFAULT_USER, PasswordHash};
 use slotward_commands::CmdError;
 use slotward_config::{Config, SharedSettings, bytes_of, text_of};
-
-use crate::cluster::control;
-use crate::node::Node;
-use crate::services::secret_record::{self, RECORDED};
-use crate::settings::shared;
+use slotward_node::Node;
+use slotward_node::cluster::control;
+use slotward_node::settings::shared;
+use slotward_node_base::services::secret_record::{self, RECORDED};
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 

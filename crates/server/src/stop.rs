@@ -1,7 +1,7 @@
 //! The steps between a request to shut down and the stop of the workers.
 //!
 //! A running script delays the handover and the final snapshot, which both need the barrier. It gets
-//! time to finish, and is then [undone](crate::execution::undo). If that is impossible, the node
+//! time to finish, and is then [undone](slotward_node::execution::undo). If that is impossible, the node
 //! exits around it: its effects are in no log, and its locks keep everything else from seeing them.
 
 use std::sync::Arc;
@@ -9,14 +9,13 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use slotward_config::Settings;
+use slotward_node::Node;
+use slotward_node::cluster::control;
+use slotward_node::node::shutdown::ShutdownOptions;
+use slotward_node::persistence::aof::{self, Phase};
+use slotward_node::persistence::saves;
+use slotward_node::replication;
 use tokio::signal::unix::{Signal, SignalKind, signal};
-
-use crate::cluster::control;
-use crate::node::Node;
-use crate::node::shutdown::ShutdownOptions;
-use crate::persistence::aof::{self, Phase};
-use crate::persistence::saves;
-use crate::replication;
 
 /// The polling interval while `DEBUG PAUSE-CRON` is active.
 const PAUSE_POLL_INTERVAL: Duration = Duration::from_millis(10);

@@ -5,22 +5,22 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use slotward_node::Node;
+use slotward_node::execution::blocking;
+use slotward_node::execution::eviction;
+use slotward_node::execution::replica_expiry;
+use slotward_node::execution::worker::Worker;
+use slotward_node::persistence::aof;
+use slotward_node::persistence::disk_monitor;
+use slotward_node::persistence::saves;
+use slotward_node::proxy;
+use slotward_node_base::platform::clock;
+use slotward_node_base::services::balance::Balancer;
+use slotward_node_base::services::client_eviction;
+use slotward_node_base::services::clients::{Client, mark};
 use slotward_types::Millis;
 
 use crate::connections::unauthenticated::Unauthenticated;
-use crate::execution::blocking;
-use crate::execution::eviction;
-use crate::execution::replica_expiry;
-use crate::execution::worker::Worker;
-use crate::node::Node;
-use crate::persistence::aof;
-use crate::persistence::disk_monitor;
-use crate::persistence::saves;
-use crate::platform::clock;
-use crate::proxy;
-use crate::services::balance::Balancer;
-use crate::services::client_eviction;
-use crate::services::clients::{Client, mark};
 
 /// The tick interval, at which rates are sampled.
 const TICK_INTERVAL: Duration = Duration::from_millis(100);

@@ -14,10 +14,9 @@ use std::time::Duration;
 use std::{fs, io, thread};
 
 use slotward_commands::CommandId;
-
-use crate::execution::worker::Worker;
-use crate::node::Node;
-use crate::persistence::aof;
+use slotward_node::Node;
+use slotward_node::execution::worker::Worker;
+use slotward_node::persistence::aof;
 
 const INTERVAL_MS: u64 = 250;
 /// Timeout for fsyncing the AOF before a stuck node exits.

@@ -1,4 +1,5 @@
-//! Enforces the server's layering: a module may import only from its own or a lower layer.
+//! Enforces the layers inside `node-base` and `node`: a module may import only from its own or a
+//! lower one. Between crates, `edges.rs` and the compiler do that.
 //!
 //! The remaining upward imports are allowlisted with a reason. New ones are errors, and so are
 //! unused entries.
@@ -7,24 +8,20 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::walk::SourceFile;
 
-/// The directory that contains the layers.
-const SOURCES: &str = "crates/server/src/";
+/// The directories that contain the layers.
+const SOURCES: [&str; 2] = ["crates/node-base/src/", "crates/node/src/"];
 
-/// The layers, lowest first. Top-level files wire them together and rank above all of them.
+/// The layers, lowest first.
 const LAYERS: &[&str] = &[
     "platform",
     "services",
-    "search",
     "node",
     "execution",
     "persistence",
     "replication",
     "cluster",
-    "regions",
     "proxy",
-    "connections",
-    "commands",
-    "http",
+    "settings",
 ];
 
 /// The allowlist's path, relative to the repository root.
@@ -45,7 +42,7 @@ pub(crate) fn check(files: &[SourceFile], list: &str) -> Vec<String> {
     }
     for import in &found {
         if !listed.contains_key(import.as_str()) {
-            errors.push(format!("{SOURCES}: {import} runs up: see docs/internals/crates.md"));
+            errors.push(format!("{import} runs up: see docs/internals/crates.md"));
         }
     }
     for import in listed.keys().filter(|import| !found.contains(**import)) {
@@ -72,7 +69,8 @@ fn upward_imports(files: &[SourceFile]) -> BTreeSet<String> {
 /// A file's module: `node` for `node/mod.rs`, and `node/live` for `node/live.rs` and its
 /// submodules.
 fn module_of(path: &str) -> Option<&str> {
-    let path = path.strip_prefix(SOURCES)?.strip_suffix(".rs")?;
+    let path =
+        SOURCES.iter().find_map(|sources| path.strip_prefix(sources))?.strip_suffix(".rs")?;
     let Some((folder, rest)) = path.split_once('/') else {
         return (path != "lib").then_some(path);
     };
@@ -152,7 +150,7 @@ mod tests {
 
     fn sources(path: &str, code: &str) -> Vec<SourceFile> {
         let file = |path: &str, text: &str| SourceFile {
-            path: format!("{SOURCES}{path}"),
+            path: format!("{}{path}", SOURCES[1]),
             text: text.to_owned(),
         };
         vec![
@@ -161,7 +159,7 @@ mod tests {
             file("platform/clock.rs", "//! A.\n"),
             file("node/mod.rs", "//! A.\nuse crate::platform::clock;\n"),
             file("node/live.rs", "//! A.\n"),
-            file("connections/listen.rs", "//! A.\nuse crate::node::{Node, live::Live};\n"),
+            file("proxy/relay.rs", "//! A.\nuse crate::node::{Node, live::Live};\n"),
             file(path, code),
         ]
     }
@@ -188,20 +186,20 @@ mod tests {
 
     #[test]
     fn only_the_top_folder_decides_the_layer() {
-        let code = "//! A.\nuse crate::connections::listen;\n";
+        let code = "//! A.\nuse crate::proxy::relay;\n";
         let errors = check(&sources("services/acl/commands.rs", code), "");
         assert_eq!(errors.len(), 1, "{errors:?}");
-        assert!(errors[0].contains("services/acl -> connections/listen runs up"), "{errors:?}");
+        assert!(errors[0].contains("services/acl -> proxy/relay runs up"), "{errors:?}");
     }
 
     #[test]
     fn parses_use_groups_and_inline_paths() {
         let code = "//! A.\nuse crate::{platform::clock, node::{live::{Live, A}, Node}, \
-                    connections::listen, VERSION};\nfn a() { crate::node::live::b(); }\n\
+                    proxy::relay, VERSION};\nfn a() { crate::node::live::b(); }\n\
                     #[cfg(test)]\nmod tests {\n    use crate::run;\n}\n";
         let found: Vec<String> =
             upward_imports(&sources("services/acl/mod.rs", code)).into_iter().collect();
-        let wanted = ["connections/listen", "node", "node/live"];
+        let wanted = ["node", "node/live", "proxy/relay"];
         assert_eq!(found, wanted.map(|to| format!("services/acl -> {to}")));
     }
 }

@@ -12,13 +12,13 @@ pub(crate) const PAGE: &str = "docs/internals/state-machines.md";
 
 /// Each enum, its defining file, and the directory of the I/O layer that drives its state machine.
 const ENUMS: [(&str, &str, &str); 7] = [
-    ("NodeEvent", "crates/failover/src/node/mod.rs", "crates/server/src/"),
-    ("NodeEffect", "crates/failover/src/node/mod.rs", "crates/server/src/"),
+    ("NodeEvent", "crates/failover/src/node/mod.rs", "crates/node/src/"),
+    ("NodeEffect", "crates/failover/src/node/mod.rs", "crates/node/src/"),
     ("SentinelEvent", "crates/failover/src/sentinel/mod.rs", "crates/sentinel/src/"),
     ("SentinelEffect", "crates/failover/src/sentinel/mod.rs", "crates/sentinel/src/"),
-    ("MoveEvent", "crates/failover/src/moves/mod.rs", "crates/server/src/"),
-    ("MoveEffect", "crates/failover/src/moves/mod.rs", "crates/server/src/"),
-    ("MoveRecord", "crates/failover/src/moves/stages.rs", "crates/server/src/"),
+    ("MoveEvent", "crates/failover/src/moves/mod.rs", "crates/node/src/"),
+    ("MoveEffect", "crates/failover/src/moves/mod.rs", "crates/node/src/"),
+    ("MoveRecord", "crates/failover/src/moves/stages.rs", "crates/node/src/"),
 ];
 
 const PAGE_HEADER: &str = "# Events and effects of the state machines\n\n\
@@ -92,10 +92,7 @@ mod tests {
                 "crates/failover/src/moves/mod.rs",
                 "pub enum MoveEvent {\n    Tick,\n    Replaced(Stages),\n}\n",
             ),
-            text(
-                "crates/server/src/a.rs",
-                "tell(MoveEvent::Tick);\nMoveEvent::Replaced(_) => {}\n",
-            ),
+            text("crates/node/src/a.rs", "tell(MoveEvent::Tick);\nMoveEvent::Replaced(_) => {}\n"),
             text("crates/sim/src/a.rs", "step(MoveEvent::Replaced(stages));\n"),
         ]);
         let reported = |path: &str| missing.iter().any(|line| line.starts_with(path));

@@ -14,12 +14,18 @@ pub(crate) const PRODUCT: &[&str] = &["--workspace", "--exclude", "slotward-sim"
 /// The simulator's tests.
 pub(crate) const SIMULATOR: &[&str] = &["-p", "slotward-sim", "--lib", "--bins", "--tests"];
 
-/// All tests, in two builds. The server and the sentinel are compiled in each: without optimization
+/// All tests, in two builds. The node's crates and the sentinel are compiled in each: without optimization
 /// for their own unit tests, which takes a third of the time, and with it for the binary.
 pub(crate) const TARGET_SETS: [&[&str]; 2] = [
     &[
         "--lib",
         "--config=profile.dev.package.slotward-sentinel.opt-level=0",
+        "--config=profile.dev.package.slotward-node-base.opt-level=0",
+        "--config=profile.dev.package.slotward-indexer.opt-level=0",
+        "--config=profile.dev.package.slotward-node.opt-level=0",
+        "--config=profile.dev.package.slotward-node-regions.opt-level=0",
+        "--config=profile.dev.package.slotward-node-search.opt-level=0",
+        "--config=profile.dev.package.slotward-node-commands.opt-level=0",
         "--config=profile.dev.package.slotward-server.opt-level=0",
     ],
     &["--bins", "--test", "*"],

@@ -8,8 +8,8 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 use std::task::{Poll, Waker};
 
-use crate::execution::worker::Worker;
-use crate::execution::writing::RoundEnd;
+use slotward_node::execution::worker::Worker;
+use slotward_node::execution::writing::RoundEnd;
 
 /// A per-worker limiter and its wait queue.
 #[derive(Debug, Default)]

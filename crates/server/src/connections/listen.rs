@@ -12,6 +12,10 @@ use std::time::Duration;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::net::{SocketAddrAny, SocketFlags, acceptfrom_with};
 use slotward_config::Settings;
+use slotward_node::Node;
+use slotward_node::execution::worker::Job;
+use slotward_node_base::platform::stream::AcceptedSocket;
+use slotward_node_base::services::proxy::Endpoint;
 use slotward_system::{SpareDescriptor, set_keepalive};
 use socket2::{Domain, Protocol, SockAddr, SockRef, Socket, Type};
 use tokio::io::unix::AsyncFd;
@@ -19,10 +23,6 @@ use tokio::runtime::Handle;
 
 use crate::connections::proxy_ports::{self, ProxyListener};
 use crate::connections::tls;
-use crate::execution::worker::Job;
-use crate::node::Node;
-use crate::platform::stream::AcceptedSocket;
-use crate::services::proxy::Endpoint;
 
 /// Unix socket connections allowed beyond `maxclients`, so that an administrator can still connect.
 const UNIX_EXTRA_CLIENTS: usize = 32;

@@ -4,12 +4,12 @@ use std::net::TcpListener;
 use std::sync::Arc;
 
 use slotward_config::Settings;
+use slotward_node::Node;
+use slotward_node_base::services::proxy::Endpoint;
 use tokio::runtime::Handle;
 
 use super::listen::{self, Listener};
 use super::tls;
-use crate::node::Node;
-use crate::services::proxy::Endpoint;
 
 /// A proxy port of one address.
 #[derive(Debug)]

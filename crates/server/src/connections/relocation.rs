@@ -8,20 +8,20 @@ use std::sync::atomic::Ordering;
 use std::task::Poll;
 use std::time::Duration;
 
+use slotward_node::Node;
+use slotward_node::execution::conn::Conn;
+use slotward_node::execution::in_sync::WriteAcks;
+use slotward_node::execution::relocation::{ConnOptions, Invitation, MovedConnection};
+use slotward_node::execution::worker::{Job, Worker};
+use slotward_node_base::platform::stream::Stream;
+use slotward_node_base::services::clients::Client;
+use slotward_node_base::services::pubsub::Mailbox;
 use slotward_uring::Ring;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use super::connection::{Connection, unregister};
 use super::connection_limit::ConnectionLimiter;
-use crate::execution::conn::Conn;
-use crate::execution::in_sync::WriteAcks;
-use crate::execution::relocation::{ConnOptions, Invitation, MovedConnection};
-use crate::execution::worker::{Job, Worker};
-use crate::node::Node;
-use crate::platform::stream::Stream;
-use crate::services::clients::Client;
-use crate::services::pubsub::Mailbox;
 
 /// A worker that takes longer to respond is not idle after all.
 const READY_TIMEOUT: Duration = Duration::from_millis(20);

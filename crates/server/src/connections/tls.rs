@@ -10,6 +10,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use slotward_config::{Config, Settings};
+use slotward_node::Node;
+use slotward_node_base::platform::clock;
+use slotward_node_base::platform::stream::AcceptedSocket;
+use slotward_node_base::platform::threads;
+use slotward_node_base::services::proxy::Endpoint;
+use slotward_node_base::services::tls::AcceptRuntime;
 use slotward_system::{SpareDescriptor, set_keepalive};
 use slotward_tls::{Handshakes, Session, is_tls_setting};
 use socket2::SockRef;
@@ -18,12 +24,6 @@ use tokio::task::AbortHandle;
 use tokio::time::timeout;
 
 use crate::connections::listen;
-use crate::node::Node;
-use crate::platform::clock;
-use crate::platform::stream::AcceptedSocket;
-use crate::platform::threads;
-use crate::services::proxy::Endpoint;
-use crate::services::tls::AcceptRuntime;
 
 /// Timeout for the TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::node::Node;
-use crate::platform::clock;
-use crate::services::clients::Client;
+use slotward_node::Node;
+use slotward_node_base::platform::clock;
+use slotward_node_base::services::clients::Client;
 
 const UNAUTHENTICATED_MAX: usize = 256;
 /// Grace period before a connection counts: thousands of clients may connect at once and all be

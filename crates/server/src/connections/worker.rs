@@ -7,16 +7,16 @@ use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
 
 use anyhow::Context;
+use slotward_node::Node;
+use slotward_node::execution::pubsub;
+use slotward_node::execution::worker::{Job, Worker};
+use slotward_node_base::platform::threads::{pin_to_cpus, prefer_low_latency};
 use slotward_uring::Ring;
 use tokio::runtime::LocalOptions;
 use tokio::sync::mpsc;
 
 use crate::connections::connection_limit::ConnectionLimiter;
 use crate::connections::{connection, relocation};
-use crate::execution::pubsub;
-use crate::execution::worker::{Job, Worker};
-use crate::node::Node;
-use crate::platform::threads::{pin_to_cpus, prefer_low_latency};
 
 /// Starts the worker threads and logs their I/O backend. The last one serves no connections: it
 /// applies the replication stream. They exit when the node shuts down.

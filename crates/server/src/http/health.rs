@@ -6,10 +6,9 @@
 use std::sync::atomic::Ordering;
 
 use slotward_http::Status;
+use slotward_node::Node;
+use slotward_node::cluster::control;
 use slotward_types::Millis;
-
-use crate::cluster::control;
-use crate::node::Node;
 
 pub(super) const INDEXING: &str = "building search indexes";
 

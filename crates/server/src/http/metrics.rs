@@ -8,11 +8,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use slotward_http::{Bytes, Response, Status};
+use slotward_node::Node;
+use slotward_node_base::platform::clock;
+use slotward_node_commands::info;
 use tokio::sync::{Mutex, oneshot};
-
-use crate::commands::info;
-use crate::node::Node;
-use crate::platform::clock;
 
 /// The cache's lifetime, as a multiple of the time taken to render it.
 const CACHE_TTL_FACTOR: u32 = 20;

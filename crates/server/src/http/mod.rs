@@ -22,8 +22,8 @@ use tokio::runtime::Handle;
 use tokio::task::AbortHandle;
 
 use crate::connections::{listen, tls};
-use crate::node::Node;
 use metrics::Metrics;
+use slotward_node::Node;
 
 /// The state shared by the HTTP handlers.
 struct Http {

@@ -5,10 +5,9 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use slotward_node::Node;
+use slotward_node::cluster::control;
 use slotward_topology::{Liveness, Member};
-
-use crate::cluster::control;
-use crate::node::Node;
 
 #[derive(Default)]
 pub(super) struct StartupChecks {

@@ -1,0 +1,14 @@
+//! OS facilities: clocks, threads, memory, file descriptors. Independent of the node.
+
+pub mod barrier;
+pub mod clock;
+pub mod congestion;
+pub mod descriptors;
+pub mod lazy_free;
+pub mod machine;
+pub mod memory;
+pub mod random;
+pub mod serial_time;
+pub mod stream;
+pub mod threads;
+pub mod working_memory;

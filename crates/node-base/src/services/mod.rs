@@ -1,0 +1,35 @@
+//! Stateful subsystems of a node, such as ACLs, pub/sub, statistics and client tracking.
+
+pub mod acl;
+pub mod backups;
+pub mod balance;
+pub mod cached_sockets;
+pub mod client_buffers;
+pub mod client_eviction;
+pub mod clients;
+pub mod default_client_limit;
+pub mod defrag;
+pub mod disk_health;
+pub mod eviction;
+pub mod fencing;
+pub mod held_replies;
+pub mod http_port;
+pub mod listening;
+pub mod maintenance;
+pub mod observe;
+pub mod pause;
+pub mod pressure;
+pub mod proxy;
+pub mod pubsub;
+pub mod regions;
+pub mod release_marker;
+pub mod replica_slots;
+pub mod rollback;
+pub mod secret_record;
+pub mod stalls;
+pub mod stats;
+pub mod tier;
+pub mod tls;
+pub mod tracking;
+pub mod ttl_sample;
+pub mod verify;

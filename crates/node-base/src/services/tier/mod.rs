@@ -1,0 +1,228 @@
+//! A node's tier: its store, and the state that workers share with the threads that fill it.
+//!
+//! `execution::tier` offloads, loads and compacts.
+
+mod file;
+mod lanes;
+mod pins;
+mod ring;
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
+use std::time::Duration;
+
+use anyhow::Context;
+use slotward_config::Settings;
+use slotward_encryption::EphemeralCipher;
+use slotward_keyspace::SampledKey;
+use slotward_tier::{Geometry, Location, Prefetch, Store};
+
+use crate::platform::threads::Wakeup;
+use crate::services::disk_health::DiskHealth;
+use file::TierFile;
+use lanes::Lanes;
+pub use lanes::{Lane, LaneUser, Permit, total_loaded_bytes};
+pub use pins::PinnedKey;
+use pins::Pins;
+
+/// The reply to a command that has given up on a read.
+pub const DISK_HUNG: &str = "MISCONF The value is offloaded, and the disk of tier-dir does not respond. See the server log.";
+/// How often a task that waits for a read checks whether it still should.
+pub const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The default `tier-size`: ten times the data, at a space amplification of 2.
+const CAPACITY_PER_MAXMEMORY: u64 = 20;
+const DEFAULT_CAPACITY_BYTES_MIN: u64 = 256 << 20;
+
+/// The reads that one command may have in the queue, so that those of others get their turn.
+const QUEUED_READS_MAX: usize = 32;
+
+/// What happens when memory reaches `maxmemory`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum TierStatus {
+    /// Values are offloaded, and writers wait for that.
+    Working,
+    /// The tier has no room, so `maxmemory-policy` applies.
+    Full,
+    /// Memory holds next to nothing that can be offloaded, so `maxmemory-policy` applies.
+    Exhausted,
+    /// The disk fails or hangs. Writes are refused. Nothing is evicted, since the deletions would
+    /// reach the healthy replica that is about to take over.
+    Stalled,
+}
+
+impl TierStatus {
+    const ALL: [TierStatus; 4] =
+        [TierStatus::Working, TierStatus::Full, TierStatus::Exhausted, TierStatus::Stalled];
+
+    /// Its name in `INFO`.
+    pub fn name(self) -> &'static str {
+        match self {
+            TierStatus::Working => "ok",
+            TierStatus::Full => "full",
+            TierStatus::Exhausted => "exhausted",
+            TierStatus::Stalled => "stalled",
+        }
+    }
+}
+
+/// The tier of a node.
+pub struct Tier {
+    /// The records on disk.
+    pub store: Store,
+    file: Arc<TierFile>,
+    status: AtomicU8,
+    /// Wakes the thread that offloads.
+    pub wakeup: Wakeup,
+    /// A read promotes a value whose [`score`] is at most this.
+    pub promotion_score: AtomicU64,
+    /// Whether evicting offloaded keys would free neither enough memory nor any disk space.
+    pub spares_offloaded: AtomicBool,
+    /// Eviction pauses once the offloaded values are down to this size, until the tier has been
+    /// judged again. It would otherwise outrun the compaction that makes it unnecessary.
+    pub eviction_floor_bytes: AtomicU64,
+    /// Whether sampling finds next to nothing to offload. Writers then offload their own values.
+    pub is_exhausted: AtomicBool,
+    /// Whether a read has been pending for `disk-timeout-ms`.
+    pub is_read_hung: AtomicBool,
+    /// Whether the script that holds the multi-slot lock waits for a read.
+    pub delays_multi_slot_lock: AtomicBool,
+    /// The keys whose values must stay in memory.
+    pub pins: Pins,
+    /// Limits concurrent reads.
+    pub lanes: Lanes,
+    /// Commands that have waited for values.
+    pub load_waits: AtomicU64,
+    /// Commands that have waited for free memory.
+    pub room_waits: AtomicU64,
+}
+
+/// The disk space that the tier may use.
+pub fn capacity_bytes(settings: &Settings, maxmemory: u64) -> u64 {
+    match settings.tier_size {
+        0 => maxmemory.saturating_mul(CAPACITY_PER_MAXMEMORY).max(DEFAULT_CAPACITY_BYTES_MIN),
+        bytes => bytes,
+    }
+}
+
+/// Higher scores are offloaded first. The access rule in effect leaves one of the terms constant.
+pub fn score(key: &SampledKey<'_>) -> u64 {
+    u64::from(key.idle_seconds) + u64::from(u8::MAX - key.lfu_count)
+}
+
+impl Tier {
+    /// Creates an empty tier in `tier-dir`, and starts the threads that read and write its file.
+    pub fn open(
+        settings: &Settings,
+        maxmemory: u64,
+        disk: &DiskHealth,
+    ) -> anyhow::Result<Arc<Tier>> {
+        let file = TierFile::create(settings, disk)
+            .with_context(|| format!("cannot use the tier-dir '{}'", settings.tier_dir))?;
+        let capacity = capacity_bytes(settings, maxmemory);
+        let geometry = Geometry::new(capacity, maxmemory);
+        let tier = Arc::new(Tier {
+            store: Store::new(file.clone(), Box::new(EphemeralCipher::new()?), geometry, capacity),
+            file,
+            status: AtomicU8::new(TierStatus::Working as u8),
+            wakeup: Wakeup::default(),
+            promotion_score: AtomicU64::new(u64::MAX),
+            spares_offloaded: AtomicBool::new(false),
+            eviction_floor_bytes: AtomicU64::new(0),
+            is_read_hung: AtomicBool::new(false),
+            delays_multi_slot_lock: AtomicBool::new(false),
+            pins: Pins::default(),
+            lanes: Lanes::new(),
+            is_exhausted: AtomicBool::new(false),
+            load_waits: AtomicU64::new(0),
+            room_waits: AtomicU64::new(0),
+        });
+        file::start_threads(&tier, settings, disk).context("cannot start the tier's threads")?;
+        Ok(tier)
+    }
+
+    /// Whether values can be offloaded.
+    #[inline]
+    pub fn status(&self) -> TierStatus {
+        match TierStatus::ALL[usize::from(self.status.load(Ordering::Relaxed))] {
+            // A writer has offloaded values since, whose memory is about to be free.
+            TierStatus::Exhausted if self.store.queued_bytes() > 0 => TierStatus::Working,
+            status => status,
+        }
+    }
+
+    /// Publishes the status.
+    pub fn set_status(&self, status: TierStatus) {
+        if status as u8 == self.status.load(Ordering::Relaxed) {
+            return;
+        }
+        self.status.store(status as u8, Ordering::Relaxed);
+        if status == TierStatus::Stalled {
+            tracing::error!(
+                event = "tier-stalled",
+                advice = "check the disk of tier-dir; the node recovers by itself once it works",
+                "values cannot be offloaded, so writes are refused at maxmemory"
+            );
+        }
+    }
+
+    /// The memory of the records that are being read or wait for their commands.
+    pub fn prefetched_bytes(&self) -> u64 {
+        self.store.prefetched_bytes() + self.file.ring_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Whether the last write has failed.
+    pub fn has_write_error(&self) -> bool {
+        self.file.writes.fault().is_some()
+    }
+
+    /// Whether the file bypasses the page cache.
+    pub fn is_direct(&self) -> bool {
+        self.file.is_direct
+    }
+
+    /// Reads these records for a script, a stream or a node command. They stay in memory until the
+    /// result is dropped.
+    pub async fn prefetch(&self, locations: &[Location]) -> Vec<Prefetch> {
+        let _permit = self.lanes.enter(Lane::of(LaneUser::Other, locations)).await;
+        self.read(locations).await
+    }
+
+    /// Like [`Tier::prefetch`], for a caller that has a [`Permit`].
+    pub async fn read(&self, locations: &[Location]) -> Vec<Prefetch> {
+        let mut reads = Vec::with_capacity(locations.len());
+        for location in locations {
+            if let Some(oldest) = reads.len().checked_sub(QUEUED_READS_MAX) {
+                ring::wait(&self.file, &mut reads[oldest]).await;
+            }
+            reads.push(ring::prefetch(&self.file, location));
+        }
+        for read in &mut reads {
+            ring::wait(&self.file, read).await;
+        }
+        reads
+    }
+
+    /// Awaits `work`, which must be cancel safe. Returns `None` once a read hangs and `may_give_up`.
+    pub async fn unless_hung<T>(
+        &self,
+        work: impl Future<Output = T>,
+        may_give_up: impl Fn() -> bool,
+    ) -> Option<T> {
+        let mut work = pin!(work);
+        loop {
+            if let Ok(output) = tokio::time::timeout(CHECK_INTERVAL, &mut work).await {
+                return Some(output);
+            }
+            if self.is_read_hung.load(Ordering::Relaxed) && may_give_up() {
+                return None;
+            }
+        }
+    }
+
+    /// Deletes the file. Values stay readable until the process exits.
+    pub fn remove_file(&self) {
+        self.file.remove();
+    }
+}

@@ -1,0 +1,87 @@
+//! Commands that `slotward backup` uses in addition to replication.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use parking_lot::Mutex;
+use slotward_commands::CmdError;
+use slotward_config::{bytes_of, is_secret};
+use slotward_node::Node;
+use slotward_node::execution::call::{CommandResult, NodeCall};
+use slotward_node::settings::shared;
+use slotward_node_base::platform::clock;
+use slotward_types::Millis;
+
+/// Enables timestamps in the replication log for the given time. Replies with a lower bound of the
+/// timestamp just written. Further arguments name the masters without slots that the caller follows.
+pub(super) fn times(call: &mut NodeCall<'_>) -> CommandResult {
+    let seconds = u64::try_from(call.int(2)?).map_err(|_| CmdError::NotAnInteger)?;
+    let empty_masters = (3..call.argv.len()).map(|at| call.text(at).parse().ok());
+    let empty_masters = empty_masters.collect::<Option<_>>().ok_or(CmdError::Syntax)?;
+    let node = call.node;
+    let role = node.role.load();
+    if !role.is_master() || !node.role.holds_lease(role) || !node.replication.is_propagating() {
+        return Err(CmdError::text(
+            "ERR This node is not currently writing to its replication log",
+        ));
+    }
+    node.persistence.backups.on_report(call.conn.client.id, clock::boot_now(), empty_masters);
+    let now = clock::unix_now();
+    node.replication.enable_timestamps_for(now, Millis(seconds.min(3600) * 1000));
+    call.reply.integer(now.0 / 1000);
+    Ok(())
+}
+
+/// `SLOTWARD EXPORT INDEXES|SETTINGS`
+pub(super) fn export(call: &mut NodeCall<'_>) -> CommandResult {
+    let commands = if call.is_word(2, "indexes") {
+        call.node.search.stored().commands()
+    } else if call.is_word(2, "settings") {
+        let (_, settings) = shared::current(call.node);
+        let public = settings.iter().filter(|(name, _)| !is_secret(name));
+        public.map(|(name, value)| ["CONFIG", "SET", name, value].map(bytes_of).to_vec()).collect()
+    } else {
+        return Err(CmdError::Syntax);
+    };
+    call.reply.array(commands.len());
+    for argv in commands {
+        call.reply.array(argv.len());
+        argv.iter().for_each(|word| call.reply.bulk(word));
+    }
+    Ok(())
+}
+
+/// `SLOTWARD BACKUP unix-time-seconds`
+pub(super) fn record_backup_time(call: &mut NodeCall<'_>) -> CommandResult {
+    let at = u64::try_from(call.int(2)?).map_err(|_| CmdError::NotAnInteger)?;
+    // A time from a clock that is ahead would silence the alert for old backups.
+    let at = at.min(clock::unix_now().0.unsigned_abs() / 1000);
+    if call.node.persistence.last_backup_s.fetch_max(at, Ordering::Relaxed) < at {
+        call.node.spawn_on(0, |worker| async move {
+            let node = Arc::clone(&worker.node);
+            drop(slotward_tasks::spawn_blocking(move || store_backup_time(&node)));
+        });
+    }
+    call.reply.ok();
+    Ok(())
+}
+
+fn path(node: &Node) -> PathBuf {
+    format!("slotward-last-backup-{}", node.live.load().settings.own_port()).into()
+}
+
+fn store_backup_time(node: &Node) {
+    static WRITE_LOCK: Mutex<()> = Mutex::new(());
+    let _guard = WRITE_LOCK.lock();
+    let text = format!("{}\n", node.persistence.last_backup_s.load(Ordering::Relaxed));
+    if let Err(error) = slotward_system::replace(&path(node), text.as_bytes()) {
+        tracing::debug!(%error, "cannot store the time of the last backup");
+    }
+}
+
+/// Loads the persisted time of the last backup.
+pub fn load_backup_time(node: &Node) {
+    let text = std::fs::read_to_string(path(node)).unwrap_or_default();
+    node.persistence.last_backup_s.store(text.trim().parse().unwrap_or(0), Ordering::Relaxed);
+}

@@ -1,0 +1,893 @@
+//! `INFO`, generated from tables of sections and fields.
+
+use std::cell::OnceCell;
+use std::fmt::Write;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use slotward_commands::CommandId;
+use slotward_encryption::key_store;
+use slotward_keyspace::DbIndex;
+use slotward_node::Node;
+use slotward_node::node::live::LiveSettings;
+use slotward_node::persistence::saves::ActiveSave;
+use slotward_node_base::platform::clock;
+use slotward_node_base::platform::clock::CpuSeconds;
+use slotward_node_base::platform::memory;
+use slotward_node_base::services::cached_sockets::Purpose;
+use slotward_node_base::services::clients::ClientTotals;
+use slotward_node_base::services::pause::Paused;
+use slotward_node_base::services::pubsub::Scope;
+use slotward_node_base::services::stats::{SlowTotals, Totals};
+use slotward_node_base::services::tier::TierStatus;
+use slotward_node_base::services::ttl_sample::TtlSample;
+use slotward_topology::Viewpoint;
+use slotward_types::REDIS_VERSION;
+
+use crate::VERSION;
+use crate::info_value::Value::{self, Decimal, HumanBytes};
+use crate::module;
+
+/// Lazily computed node statistics, shared by all fields of one reply.
+struct InfoSnapshot<'n> {
+    node: &'n Arc<Node>,
+    live: Arc<LiveSettings>,
+    port: PortKind,
+    totals: OnceCell<Totals>,
+    memory: OnceCell<memory::Usage>,
+    clients: OnceCell<ClientTotals>,
+    ttl_samples: OnceCell<Vec<TtlSample>>,
+}
+
+/// The kind of port through which a client is connected.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum PortKind {
+    /// The client port.
+    Direct,
+    /// A cluster's proxy port, which looks like a single master.
+    ClusterProxy,
+    /// The proxy port of this node, or of another in its group.
+    GroupProxy,
+}
+
+impl InfoSnapshot<'_> {
+    fn is_cluster(&self) -> bool {
+        self.node.is_cluster() && self.port != PortKind::ClusterProxy
+    }
+
+    fn totals(&self) -> &Totals {
+        self.totals.get_or_init(|| self.node.stats.totals())
+    }
+
+    /// Computed lazily, because allocator statistics take about 0.1 ms.
+    fn memory(&self) -> &memory::Usage {
+        self.memory.get_or_init(memory::usage)
+    }
+
+    fn slow_totals(&self) -> SlowTotals {
+        self.node.stats.slow_commands.lock().values().fold(SlowTotals::default(), SlowTotals::merge)
+    }
+
+    fn clients(&self) -> &ClientTotals {
+        self.clients.get_or_init(|| self.node.clients.totals())
+    }
+
+    /// Keys that clients are blocked on, as (all, those whose deletion unblocks).
+    fn awaited_keys(&self) -> (usize, usize) {
+        // Counting locks every shard of the watch table.
+        if self.clients().blocked == 0 { (0, 0) } else { self.node.keyspace.awaited_keys() }
+    }
+
+    /// Sampled TTL statistics, per database.
+    fn ttl_samples(&self) -> &[TtlSample] {
+        self.ttl_samples.get_or_init(|| {
+            self.node.housekeeping.expiry.samples.get(
+                self.node.keyspace,
+                clock::unix_now(),
+                &self.live.data.limits,
+            )
+        })
+    }
+
+    /// Replication traffic in bytes, as [in, out].
+    fn replication_bytes(&self) -> [u64; 2] {
+        let shared = &self.node.stats.shared;
+        [&shared.replication_in, &shared.replication_out].map(|bytes| bytes.load(Ordering::Relaxed))
+    }
+}
+
+type Field = (&'static str, for<'i> fn(&'i InfoSnapshot<'_>) -> Value<'i>);
+
+/// A section's contents.
+enum Body {
+    /// One field per line.
+    Fields(&'static [Field]),
+    /// Fixed fields, followed by optional lines.
+    FieldsThenLines(&'static [Field], fn(&InfoSnapshot<'_>, &mut String)),
+    /// Custom lines.
+    Lines(fn(&InfoSnapshot<'_>, &mut String)),
+}
+
+struct Section {
+    /// The section's name as an `INFO` argument.
+    name: &'static str,
+    /// The section's heading.
+    title: &'static str,
+    /// Whether `INFO` without arguments includes it.
+    by_default: bool,
+    body: Body,
+}
+
+const SECTIONS: &[Section] = &[
+    Section {
+        name: "server",
+        title: "Server",
+        by_default: true,
+        body: Body::FieldsThenLines(SERVER, optional_server_fields),
+    },
+    Section { name: "clients", title: "Clients", by_default: true, body: Body::Fields(CLIENTS) },
+    Section { name: "memory", title: "Memory", by_default: true, body: Body::Fields(MEMORY) },
+    Section {
+        name: "persistence",
+        title: "Persistence",
+        by_default: true,
+        body: Body::Lines(persistence),
+    },
+    Section { name: "threads", title: "Threads", by_default: true, body: Body::Lines(threads) },
+    Section { name: "stats", title: "Stats", by_default: true, body: Body::Fields(STATS) },
+    Section {
+        name: "replication",
+        title: "Replication",
+        by_default: true,
+        body: Body::Lines(|info, out| match info.port {
+            PortKind::Direct => slotward_node::replication::info(info.node, out),
+            PortKind::ClusterProxy => out.push_str("role:master\r\nconnected_slaves:0\r\n"),
+            PortKind::GroupProxy => {
+                slotward_node::replication::info(info.node, out);
+                out.push_str("slotward_proxied:1\r\n");
+            }
+        }),
+    },
+    Section {
+        name: "regions",
+        title: "Regions",
+        by_default: true,
+        body: Body::Lines(|info, out| feature_lines(info.node, "regions", out)),
+    },
+    Section {
+        name: "encryption",
+        title: "Encryption",
+        by_default: true,
+        body: Body::Lines(|_, out| {
+            out.extend(
+                key_store().info().iter().map(|(name, value)| format!("{name}:{value}\r\n")),
+            );
+        }),
+    },
+    Section { name: "tier", title: "Tier", by_default: true, body: Body::Lines(tier) },
+    Section { name: "cpu", title: "CPU", by_default: true, body: Body::Lines(cpu) },
+    Section {
+        name: "modules",
+        title: "Modules",
+        by_default: true,
+        body: Body::Lines(|_, out| module::write_info(out)),
+    },
+    Section {
+        name: SEARCH,
+        title: "search_index",
+        by_default: false,
+        body: Body::Lines(|info, out| feature_lines(info.node, SEARCH, out)),
+    },
+    Section {
+        name: "commandstats",
+        title: "Commandstats",
+        by_default: false,
+        body: Body::Lines(command_stats),
+    },
+    Section {
+        name: "errorstats",
+        title: "Errorstats",
+        by_default: true,
+        body: Body::Lines(error_stats),
+    },
+    Section {
+        name: "latencystats",
+        title: "Latencystats",
+        by_default: false,
+        body: Body::Lines(latency_stats),
+    },
+    Section { name: "cluster", title: "Cluster", by_default: true, body: Body::Fields(CLUSTER) },
+    Section { name: "keyspace", title: "Keyspace", by_default: true, body: Body::Lines(keyspace) },
+    Section {
+        name: HISTORY,
+        title: "History",
+        by_default: false,
+        body: Body::Lines(|info, out| {
+            let name_of = |id| info.node.commands.registry().full_name(id).to_string();
+            info.node.observe.history.lock().info(name_of, out);
+        }),
+    },
+    Section { name: DEBUG, title: "Debug", by_default: false, body: Body::Fields(EVENT_LOOP) },
+    Section {
+        name: slotward_metrics::SECTION,
+        title: "Metrics",
+        by_default: false,
+        body: Body::Lines(metrics_fields),
+    },
+];
+
+fn tier(info: &InfoSnapshot<'_>, out: &mut String) {
+    let Some(tier) = info.node.tier() else { return out.push_str("tier_enabled:0\r\n") };
+    let usage = tier.store.usage();
+    let _infallible = write!(out, "tier_enabled:1\r\ntier_status:{}\r\n", tier.status().name());
+    for (name, value) in [
+        ("can_offload", (tier.status() == TierStatus::Working).into()),
+        ("keys", usage.records),
+        ("data_bytes", usage.live_bytes),
+        ("disk_bytes", usage.allocated_bytes),
+        ("size_bytes", usage.capacity_bytes),
+        ("usable_bytes", info.node.tier_usable_bytes()),
+        ("queued_bytes", tier.store.queued_bytes()),
+        ("direct_io", tier.is_direct().into()),
+        ("reads", usage.reads),
+        ("blocking_reads", usage.blocking_reads),
+        ("read_bytes", usage.read_bytes),
+        ("written_bytes", usage.written_bytes),
+        ("offloaded_bytes", usage.offloaded_bytes),
+        ("compacted_bytes", usage.compacted_bytes),
+        ("load_waits", tier.load_waits.load(Ordering::Relaxed)),
+        ("write_waits", tier.room_waits.load(Ordering::Relaxed)),
+    ] {
+        let _infallible = write!(out, "tier_{name}:{value}\r\n");
+    }
+}
+
+/// Also included in `INFO modules`.
+const SEARCH: &str = "search";
+
+/// Included only if requested by name, like the metrics section.
+const DEBUG: &str = "debug";
+const HISTORY: &str = "history";
+
+/// Renders the requested sections, or the default ones if none are requested.
+pub fn render(node: &Arc<Node>, requested: &[String], port: PortKind) -> String {
+    let has = |name: &str| requested.iter().any(|requested| requested == name);
+    let all_sections = has("all") || has("everything");
+    let by_default = requested.is_empty() || has("default");
+    let info = InfoSnapshot {
+        node,
+        live: node.live.load_full(),
+        port,
+        totals: OnceCell::new(),
+        memory: OnceCell::new(),
+        clients: OnceCell::new(),
+        ttl_samples: OnceCell::new(),
+    };
+    if all_sections || by_default || has("memory") {
+        // Sample before allocating the reply.
+        node.update_memory_peak(info.memory().allocated);
+    }
+    let mut out = String::with_capacity(8 << 10);
+    for section in SECTIONS {
+        let is_opt_in = [DEBUG, HISTORY, slotward_metrics::SECTION].contains(&section.name);
+        let is_included = (all_sections && !is_opt_in)
+            || has(section.name)
+            || (section.name == SEARCH && has("modules"))
+            || (by_default && section.by_default);
+        if !is_included {
+            continue;
+        }
+        if !out.is_empty() {
+            out += "\r\n";
+        }
+        let _infallible = write!(out, "# {}\r\n", section.title);
+        match &section.body {
+            Body::Fields(fields) => {
+                write_fields(fields, &info, &mut out);
+            }
+            Body::FieldsThenLines(fields, lines) => {
+                write_fields(fields, &info, &mut out);
+                lines(&info, &mut out);
+            }
+            Body::Lines(lines) => lines(&info, &mut out),
+        }
+    }
+    // Calling a module may have to wait for it, so the server's own sections never do.
+    let is_own = |name: &String| {
+        name == "all" || name == "default" || SECTIONS.iter().any(|section| section.name == name)
+    };
+    if has("modules") || !requested.iter().all(is_own) {
+        module::write_sections(requested, &mut out);
+    }
+    out
+}
+
+fn write_fields(fields: &[Field], info: &InfoSnapshot<'_>, out: &mut String) {
+    for (name, value) in fields {
+        out.push_str(name);
+        out.push(':');
+        value(info).write(out);
+        out.push_str("\r\n");
+    }
+}
+
+/// Optional fields: the certificates' expiry time, the secrets from the environment, and the time
+/// left while a shutdown waits for replicas.
+fn optional_server_fields(info: &InfoSnapshot<'_>, out: &mut String) {
+    if let Some(expires) = info.node.network.security.cert_expires_at() {
+        let _infallible = write!(out, "slotward_tls_certificate_expires:{expires}\r\n");
+    }
+    let external = &info.node.config.secret_record.external;
+    if !external.is_empty() {
+        let _infallible = write!(out, "slotward_external_secrets:{}\r\n", external.join(","));
+    }
+    if let Some(left_ms) = info.node.process.shutdown.remaining_ms() {
+        let _infallible = write!(out, "shutdown_in_milliseconds:{left_ms}\r\n");
+    }
+}
+
+const SERVER: &[Field] = &[
+    ("redis_version", |_| REDIS_VERSION.into()),
+    ("redis_git_sha1", |_| "00000000".into()),
+    ("redis_git_dirty", |_| 0.into()),
+    ("redis_build_id", |_| 0.into()),
+    ("redis_mode", |info| if info.is_cluster() { "cluster" } else { "standalone" }.into()),
+    ("slotward_version", |_| VERSION.into()),
+    ("os", |info| info.live.machine.os.as_str().into()),
+    ("arch_bits", |_| usize::BITS.into()),
+    ("monotonic_clock", |_| "POSIX clock_gettime".into()),
+    ("multiplexing_api", |info| {
+        if info.node.clients.uses_io_uring.load(Ordering::Relaxed) { "io_uring" } else { "epoll" }
+            .into()
+    }),
+    ("atomicvar_api", |_| "c11-builtin".into()),
+    ("gcc_version", |_| "0.0.0".into()),
+    ("process_id", |_| std::process::id().into()),
+    ("process_supervised", |_| "no".into()),
+    ("run_id", |info| info.node.process.run_id.as_str().into()),
+    ("tcp_port", |info| info.live.settings.own_port().into()),
+    ("server_time_usec", |_| clock::unix_micros().into()),
+    ("uptime_in_seconds", |info| info.node.uptime_seconds().into()),
+    ("uptime_in_days", |info| (info.node.uptime_seconds() / 86_400).into()),
+    ("hz", |info| info.live.settings.hz.into()),
+    ("configured_hz", |info| info.live.settings.hz.into()),
+    ("lru_clock", |_| ((clock::unix_now().0 / 1000) & 0xff_ffff).into()),
+    ("executable", |info| info.live.machine.executable.as_str().into()),
+    ("config_file", |info| info.node.config.file.as_str().into()),
+    ("io_threads_active", |info| Value::from(info.node.worker_count() > 1)),
+    ("io_threads", |info| info.node.worker_count().into()),
+    ("availability_zone", |info| info.live.settings.zone.as_str().into()),
+    ("listener0", |info| {
+        let live = info.node.live.load();
+        let binds: String = live.settings.bind.iter().map(|to| format!("bind={to},")).collect();
+        format!("name=tcp,{binds}port={}", live.settings.port).into()
+    }),
+];
+
+fn threads(info: &InfoSnapshot<'_>, out: &mut String) {
+    for worker in 0..info.node.worker_count() {
+        let count = info.clients().by_worker.get(worker).copied().unwrap_or(0);
+        let stats = info.node.stats.worker(worker);
+        let reads = stats.reads.get();
+        let writes = stats.writes.get();
+        let _infallible =
+            write!(out, "io_thread_{worker}:clients={count},reads={reads},writes={writes}\r\n");
+    }
+}
+
+const EVENT_LOOP: &[Field] = &[
+    ("eventloop_duration_aof_sum", |_| 0.into()),
+    ("eventloop_duration_cron_sum", |info| info.node.stats.event_loop().timer_micros.into()),
+    ("eventloop_duration_max", |info| info.node.stats.event_loop().longest_micros.into()),
+    ("eventloop_cmd_per_cycle_max", |info| {
+        // Approximated by the mean, since batches are not measured individually.
+        (info.totals().commands / info.totals().reads.max(1)).max(1).into()
+    }),
+];
+
+const CLIENTS: &[Field] = &[
+    ("connected_clients", |info| info.clients().clients.into()),
+    ("cluster_connections", |info| info.node.pubsub.links.connected().len().into()),
+    ("maxclients", |info| info.live.settings.maxclients.into()),
+    ("client_recent_max_input_buffer", |info| info.clients().input_max.into()),
+    ("client_recent_max_output_buffer", |info| info.clients().output_max.into()),
+    ("blocked_clients", |info| info.clients().blocked.into()),
+    ("active_clients", |info| info.clients().active.into()),
+    ("pubsub_clients", |info| info.clients().subscribed.into()),
+    ("tracking_clients", |info| info.node.tracking.clients().into()),
+    ("watching_clients", |info| info.clients().watching.into()),
+    ("clients_in_timeout_table", |info| info.clients().with_timeout.into()),
+    ("total_watched_keys", |info| info.clients().watched_keys.into()),
+    ("total_blocking_keys", |info| info.awaited_keys().0.into()),
+    ("total_blocking_keys_on_nokey", |info| info.awaited_keys().1.into()),
+    ("paused_reason", |info| {
+        let is_paused = info.node.pause.client_mode() != Paused::Nothing;
+        if is_paused { "client_pause" } else { "none" }.into()
+    }),
+    ("paused_actions", |info| {
+        match info.node.pause.client_mode() {
+            Paused::Nothing => "none",
+            Paused::Writes => "write",
+            Paused::Everything => "all",
+        }
+        .into()
+    }),
+    ("paused_timeout_milliseconds", |info| info.node.pause.remaining().0.into()),
+];
+
+fn peak_bytes(info: &InfoSnapshot<'_>) -> u64 {
+    info.node.memory.peak_bytes.load(Ordering::Relaxed).max(info.memory().allocated)
+}
+
+fn dataset_bytes(info: &InfoSnapshot<'_>) -> u64 {
+    info.node.keyspace.memory_used().min(info.memory().allocated)
+}
+
+/// Memory used by the Lua interpreters.
+fn vm_bytes(info: &InfoSnapshot<'_>) -> u64 {
+    info.node.scripts.memory_bytes.load(Ordering::Relaxed) as u64
+}
+
+fn function_source_bytes(info: &InfoSnapshot<'_>) -> u64 {
+    info.node.scripts.functions.load().sources().map(|text| text.len() as u64).sum()
+}
+
+/// Memory used by the source code of scripts and functions.
+fn source_bytes(info: &InfoSnapshot<'_>) -> u64 {
+    info.node.scripts.counts().1 as u64 + function_source_bytes(info)
+}
+
+const MEMORY: &[Field] = &[
+    ("used_memory", |info| info.memory().allocated.into()),
+    ("used_memory_human", |info| HumanBytes(info.memory().allocated)),
+    ("used_memory_rss", |info| info.memory().resident.into()),
+    ("used_memory_rss_human", |info| HumanBytes(info.memory().resident)),
+    ("used_memory_peak", |info| peak_bytes(info).into()),
+    ("used_memory_peak_human", |info| HumanBytes(peak_bytes(info))),
+    ("used_memory_peak_time", |info| info.node.memory.peak_at_s.load(Ordering::Relaxed).into()),
+    ("used_memory_peak_perc", |info| {
+        format!("{:.2}%", info.memory().allocated as f64 * 100.0 / peak_bytes(info).max(1) as f64)
+            .into()
+    }),
+    ("used_memory_overhead", |info| (info.memory().allocated - dataset_bytes(info)).into()),
+    ("used_memory_startup", |info| info.node.memory.at_start.into()),
+    ("used_memory_dataset", |info| dataset_bytes(info).into()),
+    ("used_memory_dataset_perc", |info| {
+        format!(
+            "{:.2}%",
+            dataset_bytes(info) as f64 * 100.0 / info.memory().allocated.max(1) as f64
+        )
+        .into()
+    }),
+    ("allocator_allocated", |info| info.memory().allocated.into()),
+    ("allocator_active", |info| info.memory().active.into()),
+    ("allocator_resident", |info| info.memory().mapped.into()),
+    ("allocator_muzzy", |info| info.memory().muzzy.into()),
+    ("total_system_memory", |info| info.live.machine.system_memory.into()),
+    ("total_system_memory_human", |info| HumanBytes(info.live.machine.system_memory)),
+    ("slotward_container_memory", |info| info.live.machine.container_memory.unwrap_or(0).into()),
+    ("slotward_transparent_huge_pages", |info| info.live.machine.huge_pages.as_str().into()),
+    ("slotward_overcommit_memory", |info| info.live.machine.overcommit.as_str().into()),
+    ("used_memory_lua", |info| vm_bytes(info).into()),
+    ("used_memory_vm_eval", |info| vm_bytes(info).into()),
+    ("used_memory_lua_human", |info| HumanBytes(vm_bytes(info))),
+    ("used_memory_scripts_eval", |info| info.node.scripts.counts().1.into()),
+    ("number_of_cached_scripts", |info| info.node.scripts.counts().0.into()),
+    ("number_of_functions", |info| info.node.scripts.functions.load().count().into()),
+    ("number_of_libraries", |info| info.node.scripts.functions.load().libraries().into()),
+    // Functions run in the same interpreters as scripts.
+    ("used_memory_vm_functions", |_| 0.into()),
+    ("used_memory_vm_total", |info| vm_bytes(info).into()),
+    ("used_memory_vm_total_human", |info| HumanBytes(vm_bytes(info))),
+    ("used_memory_functions", |info| function_source_bytes(info).into()),
+    ("used_memory_scripts", |info| source_bytes(info).into()),
+    ("used_memory_scripts_human", |info| HumanBytes(source_bytes(info))),
+    ("maxmemory", |info| info.live.maxmemory.into()),
+    ("maxmemory_human", |info| HumanBytes(info.live.maxmemory)),
+    ("maxmemory_policy", |info| info.live.settings.maxmemory_policy.into()),
+    ("allocator_frag_ratio", |info| ratio(info.memory().active, info.memory().allocated)),
+    ("allocator_frag_bytes", |info| difference(info.memory().active, info.memory().allocated)),
+    ("allocator_rss_ratio", |info| ratio(info.memory().mapped, info.memory().active)),
+    ("allocator_rss_bytes", |info| difference(info.memory().mapped, info.memory().active)),
+    ("rss_overhead_ratio", |info| ratio(info.memory().resident, info.memory().mapped)),
+    ("rss_overhead_bytes", |info| difference(info.memory().resident, info.memory().mapped)),
+    ("mem_fragmentation_ratio", |info| ratio(info.memory().resident, info.memory().allocated)),
+    ("mem_fragmentation_bytes", |info| difference(info.memory().resident, info.memory().allocated)),
+    ("mem_not_counted_for_evict", |info| info.node.memory_not_counted().into()),
+    ("mem_replication_backlog", |info| info.node.replication.memory_bytes().into()),
+    ("mem_total_replication_buffers", |info| info.node.replication.memory_bytes().into()),
+    ("mem_replica_full_sync_buffer", |_| 0.into()),
+    ("mem_clients_slaves", |info| {
+        let has_replicas = !info.node.replication.replicas.all().is_empty();
+        if has_replicas { info.node.replica_lag_bytes() } else { 0 }.into()
+    }),
+    ("mem_clients_normal", |info| info.clients().memory_bytes.into()),
+    ("mem_cluster_links", |info| info.node.pubsub.links.buffer_bytes().into()),
+    // The AOF is written directly from the replication log.
+    ("mem_aof_buffer", |_| 0.into()),
+    ("mem_allocator", |info| {
+        // Another allocator (in tests) keeps no statistics.
+        if info.memory().active > 0 { "jemalloc-5.3.0" } else { "system" }.into()
+    }),
+    ("mem_overhead_db_hashtable_rehashing", |_| 0.into()),
+    ("active_defrag_running", |info| {
+        info.node.housekeeping.defrag.effort.load(Ordering::Relaxed).into()
+    }),
+    ("lazyfree_pending_objects", |info| {
+        (info.node.housekeeping.lazy_free.pending() + info.node.keyspace.lazy_free_len() as u64)
+            .into()
+    }),
+    ("lazyfreed_objects", |info| info.node.housekeeping.lazy_free.freed().into()),
+];
+
+fn ratio(value: u64, base: u64) -> Value<'static> {
+    Decimal(value as f64 / base.max(1) as f64)
+}
+
+fn difference(value: u64, base: u64) -> Value<'static> {
+    (value as i64 - base as i64).into()
+}
+
+/// A property of the save in progress, if any.
+fn active_save_field(
+    info: &InfoSnapshot<'_>,
+    field: fn(&ActiveSave) -> Value<'static>,
+) -> Option<Value<'static>> {
+    info.node.persistence.saves.state().running.as_ref().map(field)
+}
+
+fn persistence(info: &InfoSnapshot<'_>, out: &mut String) {
+    let loading = if info.node.persistence.loading.is_active() { LOADING } else { &[] };
+    write_fields(PERSISTENCE, info, out);
+    write_fields(loading, info, out);
+    for (name, value) in slotward_node::persistence::aof::fields(info.node) {
+        let _infallible = write!(out, "{name}:{value}\r\n");
+    }
+}
+
+/// Fields shown only while loading.
+const LOADING: &[Field] = &[
+    ("loading_start_time", |info| {
+        (info.node.persistence.loading.current().started_at_ms / 1000).into()
+    }),
+    ("loading_total_bytes", |info| info.node.persistence.loading.current().bytes_total.into()),
+    ("loading_rdb_used_mem", |_| 0.into()),
+    ("loading_loaded_bytes", |info| count(&info.node.persistence.loading.current().progress.bytes)),
+    ("loading_loaded_perc", |info| {
+        Decimal(info.node.persistence.loading.current().fraction_done() * 100.0)
+    }),
+    ("loading_eta_seconds", |info| info.node.persistence.loading.current().seconds_left().into()),
+];
+
+const PERSISTENCE: &[Field] = &[
+    ("loading", |info| Value::from(info.node.persistence.loading.is_active())),
+    ("async_loading", |info| {
+        let is_serving = !info.node.persistence.loading.is_active();
+        Value::from(info.node.replication.is_syncing() && is_serving)
+    }),
+    ("current_cow_peak", |info| {
+        active_save_field(info, |save| count(&save.progress.cow_bytes)).unwrap_or(0.into())
+    }),
+    ("current_cow_size", |info| {
+        active_save_field(info, |save| count(&save.progress.cow_bytes)).unwrap_or(0.into())
+    }),
+    ("current_cow_size_age", |_| 0.into()),
+    ("current_fork_perc", |info| {
+        let done = active_save_field(info, |save| Decimal(save.progress.fraction_done() * 100.0));
+        done.unwrap_or(Decimal(0.0))
+    }),
+    ("current_save_keys_processed", |info| {
+        active_save_field(info, |save| count(&save.progress.keys)).unwrap_or(0.into())
+    }),
+    ("current_save_keys_total", |info| {
+        active_save_field(info, |save| count(&save.progress.keys_total)).unwrap_or(0.into())
+    }),
+    ("rdb_changes_since_last_save", |info| {
+        info.node.persistence.saves.unsaved_changes(info.totals().changes).into()
+    }),
+    ("rdb_bgsave_in_progress", |info| {
+        let for_replicas = info.node.replication.is_snapshotting();
+        Value::from(for_replicas || info.node.persistence.saves.state().running.is_some())
+    }),
+    ("rdb_last_save_time", |info| info.node.persistence.saves.state().last_save_s.into()),
+    ("slotward_last_backup_time", |info| {
+        info.node.persistence.last_backup_s.load(Ordering::Relaxed).into()
+    }),
+    ("slotward_disk_free_bytes", |info| {
+        info.node.persistence.saves.state().disk_free_bytes.map_or((-1).into(), Value::from)
+    }),
+    ("slotward_disk_status", |info| info.node.persistence.disk.status().name().into()),
+    ("slotward_disk_healthy", |info| info.node.persistence.disk.status().is_healthy().into()),
+    ("slotward_disk_error", |info| info.node.persistence.disk.cause().into()),
+    ("rdb_last_bgsave_status", |info| {
+        if info.node.persistence.saves.has_failed() { "err" } else { "ok" }.into()
+    }),
+    ("rdb_last_bgsave_time_sec", |info| info.node.persistence.saves.state().last_duration_s.into()),
+    ("rdb_current_bgsave_time_sec", |info| {
+        let elapsed_s =
+            active_save_field(info, |save| (clock::unix_now().0 / 1000 - save.started_at_s).into());
+        elapsed_s.unwrap_or((-1).into())
+    }),
+    ("rdb_saves", |info| info.node.persistence.saves.state().count.into()),
+    ("rdb_saves_consecutive_failures", |info| count(&info.node.persistence.saves.failures)),
+    ("rdb_last_cow_size", |info| info.node.persistence.saves.state().last_cow_bytes.into()),
+    ("rdb_last_load_keys_expired", |info| {
+        count(&info.node.persistence.loading.current().progress.expired_keys)
+    }),
+    ("rdb_last_load_keys_loaded", |info| {
+        count(&info.node.persistence.loading.current().progress.keys)
+    }),
+    ("module_fork_in_progress", |_| 0.into()),
+    ("module_fork_last_cow_size", |_| 0.into()),
+];
+
+fn count(counter: &AtomicU64) -> Value<'static> {
+    counter.load(Ordering::Relaxed).into()
+}
+
+const STATS: &[Field] = &[
+    ("total_connections_received", |info| {
+        info.node.stats.connections.load(Ordering::Relaxed).into()
+    }),
+    ("total_commands_processed", |info| info.totals().commands.into()),
+    ("instantaneous_ops_per_sec", |info| format!("{:.0}", info.node.stats.per_second()[0]).into()),
+    ("total_net_input_bytes", |info| (info.totals().bytes_in + info.replication_bytes()[0]).into()),
+    ("total_net_output_bytes", |info| {
+        (info.totals().bytes_out + info.replication_bytes()[1]).into()
+    }),
+    ("total_net_repl_input_bytes", |info| info.replication_bytes()[0].into()),
+    ("total_net_repl_output_bytes", |info| info.replication_bytes()[1].into()),
+    ("instantaneous_input_kbps", |info| Decimal(info.node.stats.per_second()[1] / 1024.0)),
+    ("instantaneous_output_kbps", |info| Decimal(info.node.stats.per_second()[2] / 1024.0)),
+    ("instantaneous_input_repl_kbps", |info| Decimal(info.node.stats.per_second()[3] / 1024.0)),
+    ("instantaneous_output_repl_kbps", |info| Decimal(info.node.stats.per_second()[4] / 1024.0)),
+    ("rejected_connections", |info| {
+        info.node.stats.connections_refused.load(Ordering::Relaxed).into()
+    }),
+    ("sync_full", |info| count(&info.node.replication.counters().full)),
+    ("sync_partial_ok", |info| count(&info.node.replication.counters().partial)),
+    ("sync_partial_err", |info| count(&info.node.replication.counters().partial_denied)),
+    ("expired_subkeys", |info| count(&info.node.stats.shared.expired_fields)),
+    ("expired_subkeys_active", |info| count(&info.node.stats.shared.expired_fields_active)),
+    ("expired_fields", |info| count(&info.node.stats.shared.expired_fields)),
+    ("expired_keys_active", |info| count(&info.node.stats.shared.expired_keys_active)),
+    ("expired_keys", |info| count(&info.node.stats.shared.expired_keys)),
+    ("expired_stale_perc", |info| Decimal(TtlSample::expired_percent(info.ttl_samples()))),
+    ("expired_time_cap_reached_count", |info| {
+        count(&info.node.stats.shared.expiry_time_cap_reached)
+    }),
+    ("expire_cycle_cpu_milliseconds", |info| (info.totals().expiry_micros / 1000).into()),
+    ("evicted_keys", |info| info.totals().evicted.into()),
+    ("evicted_clients", |info| count(&info.node.stats.clients_evicted)),
+    ("evicted_scripts", |info| info.node.scripts.counts().2.into()),
+    ("total_eviction_exceeded_time", |info| {
+        let before = info.node.stats.shared.memory_exceeded_ms.load(Ordering::Relaxed);
+        (before + info.node.stats.current_over_limit_ms()).into()
+    }),
+    ("current_eviction_exceeded_time", |info| info.node.stats.current_over_limit_ms().into()),
+    ("slotward_throttled_writes", |info| count(&info.node.stats.shared.throttled_writes)),
+    ("slotward_repl_throttled_writes", |info| count(&info.node.stats.shared.repl_throttled_writes)),
+    ("keyspace_hits", |info| info.totals().hits.into()),
+    ("keyspace_misses", |info| info.totals().misses.into()),
+    ("pubsub_channels", |info| info.node.pubsub.count(Scope::Channel).into()),
+    ("pubsub_patterns", |info| info.node.pubsub.count(Scope::Pattern).into()),
+    ("pubsubshard_channels", |info| info.node.pubsub.count(Scope::Shard).into()),
+    ("pubsub_link_messages_dropped", |info| info.node.pubsub.links.dropped().into()),
+    ("latest_fork_usec", |_| 0.into()),
+    ("total_forks", |_| 0.into()),
+    ("migrate_cached_sockets", |info| {
+        let count = |purpose| info.node.network.cached_sockets.count(purpose);
+        (count(Purpose::Migrate) + count(Purpose::RestrictedMigrate)).into()
+    }),
+    ("slave_expires_tracked_keys", |info| info.node.housekeeping.expiry.on_replica.count().into()),
+    ("active_defrag_hits", |info| count(&info.node.stats.shared.defrag_hits)),
+    ("active_defrag_misses", |info| count(&info.node.stats.shared.defrag_misses)),
+    ("active_defrag_key_hits", |info| count(&info.node.stats.shared.defrag_key_hits)),
+    ("active_defrag_key_misses", |info| count(&info.node.stats.shared.defrag_key_misses)),
+    ("total_active_defrag_time", |info| {
+        (info.node.stats.shared.defrag_ms.load(Ordering::Relaxed)
+            + info.node.housekeeping.defrag.running_ms())
+        .into()
+    }),
+    ("current_active_defrag_time", |info| info.node.housekeeping.defrag.running_ms().into()),
+    ("tracking_total_keys", |info| info.node.tracking.keys().into()),
+    ("tracking_total_items", |info| info.node.tracking.items().into()),
+    ("tracking_total_prefixes", |info| info.node.tracking.prefixes().into()),
+    ("unexpected_error_replies", |info| count(&info.node.stats.shared.master_command_errors)),
+    ("total_error_replies", |info| info.totals().errors.into()),
+    ("proxy_forwarded_commands", |info| {
+        info.node.network.proxy.forwarded_commands.load(Ordering::Relaxed).into()
+    }),
+    ("proxy_retries", |info| info.node.network.proxy.retries.load(Ordering::Relaxed).into()),
+    ("proxy_failed_requests", |info| {
+        info.node.network.proxy.failed_requests.load(Ordering::Relaxed).into()
+    }),
+    ("proxy_relayed_bytes", |info| {
+        info.node.network.proxy.relayed_bytes.load(Ordering::Relaxed).into()
+    }),
+    ("proxy_links", |info| info.node.network.proxy.links.load(Ordering::Relaxed).into()),
+    ("acl_access_denied_auth", |info| info.node.acl.denial_count("auth").into()),
+    ("acl_access_denied_cmd", |info| info.node.acl.denial_count("command").into()),
+    ("acl_access_denied_key", |info| info.node.acl.denial_count("key").into()),
+    ("acl_access_denied_channel", |info| info.node.acl.denial_count("channel").into()),
+    ("acl_access_denied_tls_cert", |info| count(&info.node.stats.shared.unmatched_certificates)),
+    ("acl_access_denied_db", |info| info.node.acl.denial_count("database").into()),
+    ("dump_payload_sanitizations", |_| 0.into()),
+    ("total_reads_processed", |info| info.totals().reads.into()),
+    ("total_writes_processed", |info| info.totals().writes.into()),
+    ("io_threaded_reads_processed", |info| {
+        if info.node.worker_count() > 1 { info.totals().reads } else { 0 }.into()
+    }),
+    ("io_threaded_writes_processed", |info| {
+        if info.node.worker_count() > 1 { info.totals().writes } else { 0 }.into()
+    }),
+    ("io_threaded_total_prefetch_batches", |info| info.totals().prefetched_groups.into()),
+    ("io_threaded_total_prefetch_entries", |info| info.totals().prefetched.into()),
+    ("client_query_buffer_limit_disconnections", |info| {
+        count(&info.node.stats.input_limit_disconnects)
+    }),
+    ("client_output_buffer_limit_disconnections", |info| {
+        count(&info.node.stats.output_limit_disconnects)
+    }),
+    ("reply_buffer_shrinks", |_| 0.into()),
+    ("reply_buffer_expands", |_| 0.into()),
+    ("eventloop_cycles", |info| info.node.stats.event_loop().count.into()),
+    ("eventloop_duration_sum", |info| {
+        let rounds = info.node.stats.event_loop();
+        (rounds.command_micros + rounds.timer_micros).into()
+    }),
+    ("eventloop_duration_cmd_sum", |info| info.node.stats.event_loop().command_micros.into()),
+    ("instantaneous_eventloop_cycles_per_sec", |info| {
+        format!("{:.0}", info.node.stats.per_second()[5]).into()
+    }),
+    ("instantaneous_eventloop_duration_usec", |info| {
+        let [.., rounds, micros] = info.node.stats.per_second();
+        format!("{:.0}", (micros / rounds.max(1.0)).ceil()).into()
+    }),
+    ("avg_pipeline_length", |info| ratio(info.totals().commands, info.totals().reads)),
+    ("slowlog_commands_count", |info| info.slow_totals().count.into()),
+    ("slowlog_commands_time_ms_max", |info| Decimal(info.slow_totals().max_ms)),
+    ("slowlog_commands_time_ms_sum", |info| Decimal(info.slow_totals().sum_ms)),
+    ("commands_set_aside", |info| info.totals().parked.into()),
+    ("exclusive_commands", |info| info.totals().exclusive_locks.into()),
+    ("script_restarts", |info| count(&info.node.stats.shared.script_restarts)),
+    ("connections_moved", |info| count(&info.node.stats.shared.connections_moved)),
+];
+
+fn cpu(info: &InfoSnapshot<'_>, out: &mut String) {
+    let main_thread = info.node.stats.main_thread_seconds();
+    for (suffix, CpuSeconds { system, user }) in [
+        ("", clock::cpu_seconds()),
+        ("_children", CpuSeconds::default()),
+        ("_main_thread", main_thread),
+    ] {
+        let _infallible =
+            write!(out, "used_cpu_sys{suffix}:{system:.6}\r\nused_cpu_user{suffix}:{user:.6}\r\n");
+    }
+}
+
+const CLUSTER: &[Field] = &[
+    ("cluster_enabled", |info| Value::from(info.is_cluster())),
+    ("slotward_open_slots", |info| {
+        info.node.cluster.open_slots.nodes_suffix().split_whitespace().count().into()
+    }),
+];
+
+fn command_stats(info: &InfoSnapshot<'_>, out: &mut String) {
+    for (index, counts) in info.node.stats.command_totals().iter().enumerate() {
+        let [calls, ticks, rejected, failed] = *counts;
+        if calls + rejected + failed == 0 {
+            continue;
+        }
+        let id = CommandId(u16::try_from(index).unwrap_or(u16::MAX));
+        let micros = clock::ticks_to_micros(ticks);
+        let _infallible = write!(
+            out,
+            "cmdstat_{}:calls={calls},usec={micros},usec_per_call={:.2},rejected_calls={rejected},\
+             failed_calls={failed}",
+            info.node.commands.registry().full_name(id),
+            micros as f64 / calls.max(1) as f64,
+        );
+        if let Some(SlowTotals { count, sum_ms, max_ms }) =
+            info.node.stats.slow_commands.lock().get(&id)
+        {
+            let _infallible = write!(
+                out,
+                ",slowlog_count={count},slowlog_time_ms_sum={sum_ms:.2},slowlog_time_ms_max={max_ms:.2}"
+            );
+        }
+        out.push_str("\r\n");
+    }
+}
+
+fn latency_stats(info: &InfoSnapshot<'_>, out: &mut String) {
+    let live = info.node.live.load();
+    for (id, durations) in info.node.stats.durations() {
+        let name = info.node.commands.registry().full_name(id);
+        let percentiles: Vec<String> = live
+            .settings
+            .latency_tracking_info_percentiles
+            .0
+            .iter()
+            .map(|percent| format!("p{percent}={:.3}", durations.percentile(*percent)))
+            .collect();
+        let _infallible =
+            write!(out, "latency_percentiles_usec_{name}:{}\r\n", percentiles.join(","));
+    }
+}
+
+fn error_stats(info: &InfoSnapshot<'_>, out: &mut String) {
+    for (kind, count) in &info.totals().by_error {
+        let _infallible = write!(out, "errorstat_{kind}:count={count}\r\n");
+    }
+}
+
+/// Fields that `/metrics` needs and no other section has. Some mirror other commands' replies.
+fn metrics_fields(info: &InfoSnapshot<'_>, out: &mut String) {
+    let node = info.node;
+    let live = info.node.live.load();
+    let mut line = |name: &str, value: &dyn std::fmt::Display| {
+        let _infallible = write!(out, "{name}:{value}\r\n");
+    };
+    line("databases", &node.keyspace.databases());
+    let limits = slotward_config::find("client-output-buffer-limit").expect("a known setting");
+    line("client_output_buffer_limit", &limits.value(&live.settings));
+    if let Some(left_ms) = node.role.lease_remaining() {
+        line("slotward_lease_left_ms", &left_ms.0);
+    }
+    let now = clock::unix_now();
+    let moves = node.cluster.moves.reports.all();
+    let start_times =
+        moves.iter().filter(|report| report.ended_at.is_none()).map(|report| report.started_at.0);
+    let oldest = start_times.clone().min().unwrap_or(now.0);
+    line("slotward_slot_moves", &start_times.count());
+    line("slotward_slot_move_age_seconds", &((now.0 - oldest) / 1000));
+    for (id, durations) in node.stats.durations() {
+        let buckets = durations.cumulative_buckets();
+        let buckets: Vec<String> =
+            buckets.iter().map(|(at, count)| format!("{at}={count}")).collect();
+        let name = node.commands.registry().full_name(id);
+        line(&format!("latency_histogram_{name}"), &buckets.join(","));
+    }
+    node.observe.info(&live.settings, out);
+    if node.is_cluster() {
+        let map = node.cluster.slot_map.load();
+        let health = slotward_node::cluster::control::health(node);
+        let client = Viewpoint::default();
+        let view = slotward_topology::TopologyView {
+            topology: map.topology(),
+            viewer: map.me(),
+            health: &health,
+            now,
+            client: &client,
+        };
+        let full_coverage = live.settings.cluster_require_full_coverage;
+        out.push_str(&slotward_topology::info(&view, full_coverage, &node.pubsub.links.traffic()));
+    }
+}
+
+fn keyspace(info: &InfoSnapshot<'_>, out: &mut String) {
+    for db in (0..info.node.keyspace.databases()).map(DbIndex) {
+        let keys = info.node.keyspace.dbsize(db);
+        if keys > 0 {
+            let volatile = info.node.keyspace.volatile_keys(db);
+            let mean_ms = info.ttl_samples()[usize::from(db.0)].mean_ms();
+            let hashes = info.node.keyspace.hashes_with_expiring_fields_in(db);
+            let _infallible = write!(
+                out,
+                "db{}:keys={keys},expires={volatile},avg_ttl={mean_ms},subexpiry={hashes}",
+                db.0
+            );
+            if hashes > 0 {
+                // Valkey's name for the same number.
+                let _infallible = write!(out, ",keys_with_volatile_items={hashes}");
+            }
+            out.push_str("\r\n");
+        }
+    }
+}
+
+/// Appends the lines that features have in this section.
+fn feature_lines(node: &Node, section: &str, out: &mut String) {
+    node.features.iter().for_each(|feature| feature.info(node, section, out));
+}

@@ -1,0 +1,65 @@
+//! `SLOTWARD AS`, with which an entry hands its connection to a client.
+
+use slotward_commands::CmdError;
+use slotward_node::execution::call::{CommandResult, NodeCall};
+use slotward_node::execution::in_sync::WriteAcks;
+use slotward_node::proxy::header::printable;
+use slotward_node::proxy::{ProxyState, SegmentState};
+use slotward_node_base::services::clients::mark;
+use slotward_node_base::services::proxy::Endpoint;
+use slotward_types::Millis;
+
+/// `SLOTWARD AS user address [PRIMARY|READER [write-acks max-staleness]]`. An empty user logs out.
+/// The last two arguments make the connection a link.
+pub(crate) fn act_as(call: &mut NodeCall<'_>) -> CommandResult {
+    let argv = call.argv;
+    let address = printable(&argv[3]).ok_or(CmdError::Syntax)?;
+    let endpoint = [Endpoint::Primary, Endpoint::Reader]
+        .into_iter()
+        .find(|endpoint| call.is_word(4, endpoint.name()));
+    let link = match (argv.len(), endpoint) {
+        (4, _) | (5, Some(_)) => None,
+        (7, Some(_)) => {
+            let staleness = u64::try_from(call.int(6)?).map_err(|_| CmdError::NotAnInteger)?;
+            Some((WriteAcks::parse(&argv[5]).ok_or(CmdError::Syntax)?, staleness))
+        }
+        _ => return Err(CmdError::Syntax),
+    };
+    if call.conn.client.is_forwarded() {
+        return Err(CmdError::text("ERR This connection is already forwarded"));
+    }
+    // A relayed client is logging in with its certificate, which a disabled user cannot do. The
+    // clients of a link have logged in before.
+    let is_refused_login = link.is_none()
+        && endpoint.is_some()
+        && call.node.acl.enabled_account(&call.text(2)).is_none();
+    let account = call.account_to_act_as(if is_refused_login { b"" } else { &argv[2] })?;
+    match (link, endpoint) {
+        (Some((acks, staleness)), _) => {
+            let conn = &mut *call.conn;
+            conn.set_write_acks(call.node, acks);
+            conn.staleness_max = (staleness > 0).then_some(Millis(staleness));
+            conn.readonly = endpoint == Some(Endpoint::Reader);
+            conn.client.set_flag(mark::READER, conn.readonly);
+            conn.client.set_flag(mark::PROXY_LINK, true);
+            conn.proxy = Some(Box::new(ProxyState::Owner(SegmentState::default())));
+        }
+        (None, Some(endpoint))
+            if !slotward_node::proxy::relay::try_serve(call.node, &call.conn.client, endpoint) =>
+        {
+            return Err(CmdError::text(
+                "MASTERDOWN The node is not ready to serve as this endpoint",
+            ));
+        }
+        (None, _) => {}
+    }
+    call.conn.client.set_forwarded_for(address);
+    call.conn.set_account(account);
+    call.reply.ok();
+    Ok(())
+}
+
+/// Links intercept `SLOTWARD RESUME` before it gets here.
+pub(crate) fn resume(_: &mut NodeCall<'_>) -> CommandResult {
+    Err(CmdError::text("ERR This connection is not a proxy link"))
+}

@@ -1,0 +1,201 @@
+//! Active-active replication: sockets and timers around `slotward_crdt`.
+//!
+//! A master's tasks all run on the applier thread, which also drives slot moves. Between two
+//! awaits, no slot can therefore be handed off.
+//!
+//! Rule numbers refer to docs/internals/active-active.md.
+
+mod coordinator;
+mod exchange;
+mod membership;
+mod merge;
+mod messages;
+mod preflight;
+pub(super) mod protocol;
+pub(super) mod route;
+mod session;
+mod slot_access;
+mod source;
+mod status;
+mod subscriber;
+
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+pub(crate) use membership::{committed, join, leave, remove_by_name};
+pub(crate) use messages::forward;
+use slotward_crdt::Metadata;
+use slotward_keyspace::Listener;
+use slotward_regions::active::{Membership, PairMembership};
+use slotward_types::Slot;
+
+use slotward_node::Node;
+use slotward_node::execution::worker::Worker;
+use slotward_node_base::platform::clock;
+pub(super) use status::info;
+pub(crate) use status::{peer_status, region_status};
+use tokio::task::{JoinHandle, yield_now};
+use tokio::time::sleep;
+
+use self::protocol::{ActiveRequest, Envelope, Purpose};
+use super::connection::Connection;
+use super::master::Master;
+
+/// The interval of heartbeats, of changes to subscriptions and of garbage collection.
+const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(200);
+/// The interval at which client-side caches are flushed while expiry is held up.
+const CACHE_FLUSH_INTERVAL: Duration = Duration::from_secs(2);
+/// The number of records that are collected while a slot's writers wait, and between two yields.
+const RECORDS_PER_LOCK: usize = 128;
+const RECORDS_PER_YIELD: usize = 4096;
+
+/// Starts a master's session when it is due, and collects garbage in any role.
+pub(super) async fn supervise(worker: Rc<Worker>) {
+    let node = &worker.node;
+    let active = &node.regions.active;
+    let mut changed = node.regions.changed.subscribe();
+    let mut flushed_at = Instant::now();
+    let mut session = None::<JoinHandle<()>>;
+    loop {
+        let membership = active.membership();
+        if let Some(membership) = &membership
+            && session.as_ref().is_none_or(JoinHandle::is_finished)
+            && let Ok(master) = Master::new(node)
+        {
+            session = Some(session::start(&worker, master, membership));
+        }
+        super::run_if(node, || has_leftovers(node), || node.forget_other_groups()).await;
+        messages::drop_stale(node);
+        let metadata = active.used_metadata();
+        if let Some(metadata) = metadata.filter(|metadata| metadata.bytes() > 0) {
+            collect_garbage(metadata).await;
+        }
+        if flushed_at.elapsed() > CACHE_FLUSH_INTERVAL && hides_expiry_from_caches(node) {
+            flushed_at = Instant::now();
+            node.barrier
+                .run(|| {
+                    node.tracking.all_changed();
+                    node.tracking.flush();
+                })
+                .await;
+        }
+        tokio::select! {
+            _ = changed.changed() => {}
+            () = sleep(HEARTBEAT_INTERVAL), if membership.is_some() || metadata.is_some() => {}
+        }
+    }
+}
+
+/// Whether this master has metadata without being a member, as after `leave` or a restore.
+fn has_leftovers(node: &Arc<Node>) -> bool {
+    let active = &node.regions.active;
+    if active.used_metadata().is_none() || active.membership().is_some() {
+        return false;
+    }
+    let role = node.role.load();
+    if role.is_managed() {
+        return Master::new(node).is_ok_and(|master| master.may_append())
+            && committed(node).is_none();
+    }
+    role.is_master() && node.live.load().settings.replicaof.is_none()
+}
+
+/// Whether clients may cache keys that have expired. They hear of a key's deletion, which waits for
+/// the other region.
+fn hides_expiry_from_caches(node: &Node) -> bool {
+    let Some(metadata) = node.regions.active.used_metadata() else { return false };
+    let overdue = clock::unix_now().0 - CACHE_FLUSH_INTERVAL.as_millis() as i64;
+    let regions = node.regions.active.counted();
+    let is_held =
+        |slot| metadata.clock(slot).is_some_and(|it| it.expiry_horizon(&regions).0 < overdue);
+    node.tracking.is_used()
+        && node.keyspace.due_slots(clock::unix_now(), 0..Slot::COUNT).any(is_held)
+}
+
+async fn collect_garbage(metadata: &Metadata) {
+    let mut since_yield = 0;
+    for slot in Slot::all() {
+        loop {
+            let count = metadata.collect(slot, RECORDS_PER_LOCK);
+            since_yield += count;
+            if since_yield >= RECORDS_PER_YIELD {
+                since_yield = 0;
+                yield_now().await;
+            }
+            if count < RECORDS_PER_LOCK {
+                break;
+            }
+        }
+    }
+}
+
+/// Serves a dedicated connection on the applier thread, until it fails.
+pub(super) fn attach(
+    node: &Node,
+    mut connection: Connection,
+    envelope: Envelope,
+    purpose: Purpose,
+) {
+    node.spawn_on_applier(move |worker| async move {
+        let Err(error) = match purpose {
+            Purpose::Link => source::serve(&mut connection, &envelope).await,
+            Purpose::Messages => messages::receive(&worker, &mut connection, &envelope).await,
+        };
+        connection.close_with(&error).await;
+    });
+}
+
+/// Replies to a request on `region-port`.
+pub(super) async fn reply(
+    node: &Arc<Node>,
+    connection: &Connection,
+    request: ActiveRequest,
+) -> anyhow::Result<()> {
+    match request {
+        ActiveRequest::CheckNode { with_keys } => {
+            connection.reply(&preflight::check_node(node, with_keys).await?).await
+        }
+        ActiveRequest::CheckJoinV1 | ActiveRequest::AdmitV1(_) => {
+            anyhow::bail!("the joining region lacks the feature active-active-v2: upgrade it")
+        }
+        ActiveRequest::RemoveV1(leaver) => {
+            connection.reply(&membership::remove(node, &leaver.into()).await?).await
+        }
+        ActiveRequest::ExchangeV1 { from, address } => {
+            let (summary, _) = exchange::reply(node, &from.into(), address).await?;
+            connection.reply(&summary).await
+        }
+        ActiveRequest::MasterReportV1 => {
+            connection.reply(&status::master_report(node).status).await
+        }
+        ActiveRequest::RegionStatusV1 => {
+            let status = region_status(node).await;
+            connection
+                .reply(&(status.region.as_ref().map(PairMembership::from), status.masters))
+                .await
+        }
+        ActiveRequest::CheckVersion => {
+            connection.reply(&preflight::check_version(node).await?).await
+        }
+        ActiveRequest::CheckJoin => {
+            // The keys of a member have been checked before.
+            let facts = preflight::check_region(node, committed(node).is_none()).await?;
+            let group = committed(node).unwrap_or_else(|| {
+                Membership::founding(membership::describe(membership::next_group(node), &facts))
+            });
+            connection.reply(&(facts, group)).await
+        }
+        ActiveRequest::Admit { group, new, founder } => {
+            connection.reply(&membership::admit(node, group, &new, &founder).await?).await
+        }
+        ActiveRequest::Remove(leaver) => {
+            connection.reply(&membership::remove(node, &leaver).await?).await
+        }
+        ActiveRequest::Exchange { envelope, address } => {
+            connection.reply(&exchange::reply(node, &envelope, address).await?).await
+        }
+        ActiveRequest::MasterReport => connection.reply(&status::full_report(node)).await,
+        ActiveRequest::RegionStatus => connection.reply(&region_status(node).await).await,
+    }
+}

@@ -1,0 +1,175 @@
+//! The checks before `join` changes anything.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, bail, ensure};
+use slotward_commands::Merge;
+use slotward_crdt::{Error, KeyName};
+use slotward_keyspace::{Db, DbIndex, ExpiryPolicy, Locked};
+use slotward_node::Node;
+use slotward_node::execution::worker::Worker;
+use slotward_node_base::platform::clock;
+use slotward_node_base::platform::memory::human_bytes;
+use tokio::sync::oneshot;
+use tokio::task::{JoinSet, yield_now};
+
+use super::protocol::{ActiveRequest, MasterReport};
+use crate::protocol::{NodeFacts, Request};
+use crate::{dial, members, pairing};
+
+/// Buckets scanned per acquisition of a slot's lock.
+const BUCKETS_PER_LOCK: usize = 128;
+/// Sentinels that have just started report no features at first, which looks like an old version.
+const FEATURES_TIMEOUT: Duration = Duration::from_secs(10);
+/// How an older version reports a request that it does not know.
+const UNKNOWN_REQUEST: &str = "damaged block";
+
+/// Names the likely cause if a node could not decode a request.
+pub(super) fn explain(error: anyhow::Error) -> anyhow::Error {
+    if error.to_string().starts_with(UNKNOWN_REQUEST) {
+        return anyhow::anyhow!("its version lacks the feature active-active-v2: upgrade it");
+    }
+    error
+}
+
+/// Fails unless all nodes can take part, and returns their facts.
+pub(super) async fn check_region(
+    node: &Arc<Node>,
+    with_keys: bool,
+) -> anyhow::Result<Vec<NodeFacts>> {
+    if let Some(region) = pairing::committed(node) {
+        bail!("it is paired with region {}: run slotward cluster unfollow first", region.peer_name);
+    }
+
+    let facts = pairing::region_facts(node).await?;
+    check_version(node).await?;
+    let mut checks = JoinSet::new();
+    for member in members::all(node) {
+        let node = node.clone();
+        checks.spawn_local(async move {
+            // A scan takes as long as it takes. Keepalives show that the node is still there.
+            let mut connection = dial::member(&node, member.id).await?;
+            let request = ActiveRequest::CheckNode { with_keys: with_keys && member.is_master };
+            connection.send(&Request::Active(request)).await?;
+            connection.receive_reply::<()>().await.map_err(explain).context(member.address)
+        });
+    }
+    checks.join_all().await.into_iter().collect::<anyhow::Result<()>>()?;
+
+    let is_moving_keys = !node.cluster.slot_map.load().topology().moves.open.is_empty();
+    ensure!(
+        !is_moving_keys,
+        "slots are being moved key by key: finish that with redis-cli --cluster fix"
+    );
+    Ok(facts)
+}
+
+/// Fails unless all nodes and sentinels have the current merge version.
+pub(super) async fn check_version(node: &Arc<Node>) -> anyhow::Result<()> {
+    for member in members::all(node) {
+        let request = Request::Active(ActiveRequest::MasterReport);
+        let reply = dial::member(node, member.id).await?.call::<MasterReport>(&request).await;
+        reply.map_err(explain).context(member.address)?;
+    }
+    check_sentinels(node).await
+}
+
+/// An older leader would append the membership without understanding it.
+async fn check_sentinels(node: &Node) -> anyhow::Result<()> {
+    let deadline = Instant::now() + FEATURES_TIMEOUT;
+    while !node.regions.active.is_supported.load(Ordering::Relaxed) {
+        ensure!(
+            Instant::now() < deadline,
+            "not all of its sentinels have the feature active-active-v2: upgrade them"
+        );
+        tokio::time::sleep(crate::TICK).await;
+    }
+    Ok(())
+}
+
+pub(super) async fn check_node(node: &Node, with_keys: bool) -> anyhow::Result<()> {
+    ensure!(node.tier().is_none(), "tier-dir is not supported in an active region");
+    if !with_keys {
+        return Ok(());
+    }
+    let (sender, receiver) = oneshot::channel();
+    node.spawn_on_applier(move |worker| async move {
+        let _cancelled = sender.send(check_keys(&worker).await);
+    });
+    Ok(receiver.await??)
+}
+
+/// Looks for a key that cannot be merged. One that is written later fails its slot's copy.
+async fn check_keys(worker: &Worker) -> Result<(), Error> {
+    let keyspace = worker.node.keyspace;
+    let live = worker.node.live.load_full();
+    for db in (0..keyspace.databases()).map(DbIndex) {
+        for slot in keyspace.used_slots(db) {
+            let mut next = Some(0);
+            while next.is_some() {
+                yield_now().await;
+                let (_barrier, guard) = worker.lock(slot).await;
+                let mut locked = Locked::from(guard);
+                let now = clock::unix_now();
+                let mut view = Db::new(
+                    keyspace,
+                    &mut locked,
+                    db,
+                    now,
+                    ExpiryPolicy::Ignore,
+                    &live.data.limits,
+                );
+                let mut found = None;
+                for _ in 0..BUCKETS_PER_LOCK {
+                    let Some(cursor) = next else { break };
+                    let cursor = view.scan_slot(slot, cursor, &mut |entry| {
+                        if Merge::of(entry.value) == Merge::Never {
+                            found = Some(KeyName { db: db.0, name: entry.key.to_vec() });
+                        }
+                    });
+                    next = (cursor != 0).then_some(cursor);
+                }
+                if let Some(key) = found {
+                    return Err(Error::Unsupported(key));
+                }
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Checks that a joining node fits the nodes of a member.
+pub(super) fn check_match(
+    own: &NodeFacts,
+    peers: &[NodeFacts],
+    replace: bool,
+) -> anyhow::Result<()> {
+    let address = &own.address;
+    for peer in peers {
+        ensure!(own.id != peer.id, "a region cannot join itself");
+        ensure!(
+            own.is_cluster == peer.is_cluster,
+            "a cluster can only join a cluster, and a non-clustered group only such a group"
+        );
+        ensure!(
+            own.databases == peer.databases,
+            "{address} has {} databases, but the other region has {}",
+            own.databases,
+            peer.databases
+        );
+    }
+    let bytes = pairing::expected_bytes(own, peers);
+    ensure!(
+        own.maxmemory == 0 || bytes < own.maxmemory,
+        "{address} needs about {} for its slots, but its maxmemory is {}",
+        human_bytes(bytes),
+        human_bytes(own.maxmemory)
+    );
+    ensure!(
+        replace || own.data_bytes == 0,
+        "{address} has keys: --replace moves them to rollback files"
+    );
+    Ok(())
+}

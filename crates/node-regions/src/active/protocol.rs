@@ -1,0 +1,124 @@
+//! The requests of `region-port` that concern active regions.
+
+use serde::{Deserialize, Serialize};
+use serde_bytes::ByteBuf;
+use slotward_crdt::{Batch, RegionId};
+use slotward_node_base::services::regions::outbox::Message;
+use slotward_regions::active::{ActiveMaster, Member, Membership, PairMembership, PeerLag, Roster};
+
+use crate::protocol::SourceMaster;
+
+/// Sent in place of the protocol version, and followed by a [`Relay`].
+pub(crate) const RELAY: u32 = 1 << 31;
+
+/// Asks a node to pass the rest of the connection on to another region.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Relay {
+    pub(super) group: u64,
+    pub(super) to: RegionId,
+}
+
+/// The sender of a request, and the region that it expects to have reached.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct Envelope {
+    pub(super) from: Membership,
+    pub(super) to: RegionId,
+}
+
+impl Envelope {
+    pub(super) fn is_for(&self, own: &Membership) -> bool {
+        own.id == self.to && own.is_peer(&self.from)
+    }
+}
+
+impl From<PairMembership> for Envelope {
+    fn from(from: PairMembership) -> Envelope {
+        Envelope { to: from.peer_id(), from: from.into() }
+    }
+}
+
+/// What a dedicated connection carries.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub(crate) enum Purpose {
+    /// Subscriptions from the client, and [`LinkMessage`]s to it.
+    Link,
+    /// [`LinkMessage::Published`] from the client.
+    Messages,
+}
+
+/// A request with one reply, which each variant names. Those of merge version 1 are used until all
+/// regions have a later one.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) enum ActiveRequest {
+    /// Fails if the node could not be part of an active region. `()`.
+    CheckNode {
+        with_keys: bool,
+    },
+    /// Refused, like the next: a new group has the current merge version.
+    CheckJoinV1,
+    AdmitV1(PairMembership),
+    /// `()`.
+    RemoveV1(PairMembership),
+    /// [`Summary`].
+    ExchangeV1 {
+        from: PairMembership,
+        address: Option<String>,
+    },
+    /// `ActiveMaster`.
+    MasterReportV1,
+    /// The `PairMembership`, if any, and each `ActiveMaster`.
+    RegionStatusV1,
+    /// Fails unless all nodes and sentinels of the region have the current merge version. `()`.
+    CheckVersion,
+    /// Fails if the region could not be joined. The `NodeFacts` of all nodes, and its `Membership`,
+    /// which for an independent region is the one that it would found.
+    CheckJoin,
+    /// Adds a region to the group. An independent region first founds it. `Membership`.
+    Admit {
+        group: u64,
+        new: Member,
+        founder: Member,
+    },
+    /// Removes the sender. `()`.
+    Remove(Membership),
+    /// [`Summary`] and `Membership`. `address` is the sender's announced one, if it is the coordinator.
+    Exchange {
+        envelope: Envelope,
+        address: Option<String>,
+    },
+    /// [`MasterReport`].
+    MasterReport,
+    /// `ActiveStatus`.
+    RegionStatus,
+}
+
+/// The state of a master, for the others in its region.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct MasterReport {
+    pub(super) status: ActiveMaster,
+    pub(super) lags: Vec<PeerLag>,
+    pub(super) roster: Roster,
+    /// The number of slots that have never been confirmed or copied.
+    pub(super) blank: usize,
+}
+
+/// What a master needs to know about the other region.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Summary {
+    pub(super) masters: Vec<SourceMaster>,
+    /// The replying node's Unix time, in milliseconds.
+    pub(super) now: i64,
+}
+
+/// A message from the source of a link. The other direction carries subscriptions.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum LinkMessage {
+    /// The next chunk of the delta with this index in the next batch. A large delta travels this
+    /// way, so that it has no size limit.
+    Chunk(usize, ByteBuf),
+    Batch(Batch),
+    /// A mark of `slotward cluster verify`, after all writes that precede it.
+    Mark(String),
+    /// Messages, after the writes that precede them.
+    Published(Vec<Message>),
+}

@@ -1,0 +1,152 @@
+//! `INFO regions` and `SLOTWARD REGIONS` in an active region.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
+
+use anyhow::Context;
+use slotward_node::Node;
+use slotward_node_base::platform::clock;
+use slotward_regions::active::{
+    ActiveMaster, ActiveStatus, Member, Membership, PairMembership, PeerLag,
+};
+use slotward_types::Slot;
+
+use super::membership::{NOT_ACTIVE, committed};
+use super::protocol::{ActiveRequest, MasterReport};
+use super::route::{Destination, peer_named};
+use crate::members;
+use crate::protocol::Request;
+use crate::status::{UNKNOWN_LAG, problem, write_field};
+
+const OUT_OF_MEMORY: &str = "the other regions' writes do not fit: raise maxmemory, or delete keys";
+
+/// The highest lag, or `None` if any is unknown.
+fn worst(lags: impl Iterator<Item = Option<u64>>) -> Option<u64> {
+    lags.max_by_key(|lag| lag.unwrap_or(u64::MAX))?
+}
+
+pub(super) fn master_report(node: &Node) -> MasterReport {
+    let active = &node.regions.active;
+    let age = |time: &AtomicI64| {
+        let time = time.load(Ordering::Relaxed);
+        (time > 0).then(|| (clock::unix_now().0 - time).max(0).unsigned_abs())
+    };
+    let slots = active.status.lock().clone();
+    let lag = |peer: &Member| PeerLag {
+        name: peer.name.clone(),
+        lag_ms: age(&active.heard_at[peer.id.index()]),
+    };
+    let lags: Vec<PeerLag> =
+        active.membership().iter().flat_map(|own| own.peers()).map(lag).collect();
+    let status = ActiveMaster {
+        lag_ms: worst(lags.iter().map(|lag| lag.lag_ms)),
+        stable_age_ms: age(&active.stable_at),
+        metadata_bytes: active.metadata_bytes(),
+        conflicts: active.conflicts.load(Ordering::Relaxed),
+        error: (slots.stopped > 0).then(|| OUT_OF_MEMORY.to_owned()).or_else(|| problem(node)),
+        ..slots
+    };
+    MasterReport { status, lags, roster: active.roster.lock().clone(), blank: 0 }
+}
+
+/// Like [`master_report`], but also visits every slot to count the blank ones.
+pub(super) fn full_report(node: &Node) -> MasterReport {
+    let metadata = node.regions.active.used_metadata();
+    let is_blank =
+        |slot| metadata.and_then(|it| it.clock(slot)).is_none_or(|clock| clock.is_blank());
+    MasterReport {
+        blank: Slot::all().filter(|slot| node.owns(*slot) && is_blank(*slot)).count(),
+        ..master_report(node)
+    }
+}
+
+/// Collects the state of this region's masters.
+pub(crate) async fn region_status(node: &Arc<Node>) -> ActiveStatus {
+    let Some(region) = committed(node) else { return ActiveStatus::default() };
+    let me = node.cluster.slot_map.load().me();
+    let members = members::masters(node);
+    let others: Vec<_> = members.iter().filter(|member| Some(member.id) != me).cloned().collect();
+    let replies: Vec<anyhow::Result<MasterReport>> = if region.has_v2() {
+        members::call_each(node, &others, Request::Active(ActiveRequest::MasterReport)).await
+    } else {
+        let replies =
+            members::call_each(node, &others, Request::Active(ActiveRequest::MasterReportV1)).await;
+        replies
+            .into_iter()
+            .map(|reply| Ok(MasterReport { status: reply?, ..MasterReport::default() }))
+            .collect()
+    };
+    let mut replies = replies.into_iter();
+    let mut lags = Vec::new();
+    let mut masters = Vec::new();
+    for member in members {
+        let reply = if Some(member.id) == me { None } else { replies.next() };
+        let status = match reply.unwrap_or_else(|| Ok(master_report(node))) {
+            Ok(report) => {
+                lags.extend(report.lags);
+                report.status
+            }
+            Err(error) => {
+                ActiveMaster { error: Some(format!("{error:#}")), ..ActiveMaster::default() }
+            }
+        };
+        let slots = if node.is_cluster() { member.slots.count() } else { Slot::COUNT.into() };
+        masters.push(ActiveMaster {
+            address: member.address,
+            shard: member.shard,
+            slots,
+            ..status
+        });
+    }
+    let lag = |Member { name, .. }: &Member| PeerLag {
+        name: name.clone(),
+        lag_ms: worst(lags.iter().filter(|it| it.name == *name).map(|it| it.lag_ms)),
+    };
+    let lags = region.peers().map(lag).collect();
+    ActiveStatus { region: Some(region), masters, lags }
+}
+
+/// Asks the region with this name for its state, or else the first.
+pub(crate) async fn peer_status(
+    node: &Arc<Node>,
+    name: Option<&str>,
+) -> anyhow::Result<ActiveStatus> {
+    let own = committed(node).context(NOT_ACTIVE)?;
+    let destination = Destination::new(node, &own, peer_named(&own, name)?.id);
+    if own.has_v2() {
+        return destination.call(ActiveRequest::RegionStatus).await;
+    }
+    let (region, masters): (Option<PairMembership>, _) =
+        destination.call(ActiveRequest::RegionStatusV1).await?;
+    Ok(ActiveStatus { region: region.map(Membership::from), masters, lags: Vec::new() })
+}
+
+/// Writes the `regions` section of `INFO`.
+pub(crate) fn info(node: &Node, own: &Membership, out: &mut String) {
+    let MasterReport { status, lags, .. } = master_report(node);
+    let stats = &node.regions.stats;
+    let mut field = |name: &str, value: &dyn ToString| write_field(out, name, value);
+    field("role", &own.phase.name());
+    field("name", &own.name);
+    field("peer", &own.peer_names());
+    field("merge_version", &own.merge_version);
+    field("port", &node.live.load().settings.region_port);
+    if node.role.load().is_master() && !node.shard_slots().is_empty() {
+        field("lag_ms", &status.lag_ms.map_or(UNKNOWN_LAG, |lag| lag as i64));
+        field("stable_age_ms", &status.stable_age_ms.map_or(UNKNOWN_LAG, |age| age as i64));
+        for (index, PeerLag { name, lag_ms }) in lags.into_iter().enumerate() {
+            let lag = lag_ms.map_or(UNKNOWN_LAG, |lag| lag as i64);
+            field(&format!("peer{index}"), &format!("name={name},lag_ms={lag}"));
+        }
+    }
+    field("metadata_bytes", &status.metadata_bytes);
+    field("conflicts", &status.conflicts);
+    field("messages_dropped", &node.regions.active.messages_dropped.load(Ordering::Relaxed));
+    field("sent_bytes", &stats.sent_bytes.load(Ordering::Relaxed));
+    field("wire_bytes", &stats.wire_bytes.load(Ordering::Relaxed));
+    field("slots_copied", &stats.slots_copied.load(Ordering::Relaxed));
+    field("slots_copying", &status.copying);
+    field("slots_unconfirmed", &node.regions.active.unconfirmed.load(Ordering::Relaxed));
+    field("slots_stopped", &status.stopped);
+    field("error", &status.error.unwrap_or_default());
+}

@@ -1,0 +1,49 @@
+//! Registers regions with the node.
+
+use std::net::TcpListener;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use slotward_node::Node;
+use slotward_node::execution::call::NodeCommand;
+use slotward_node::node::feature::Feature;
+use slotward_node_base::services::pubsub::Scope;
+
+use super::{active, commands};
+
+/// Replication between regions.
+pub struct RegionsFeature {
+    /// The sockets of `region-port`, until the start.
+    listeners: Mutex<Option<Vec<TcpListener>>>,
+}
+
+impl RegionsFeature {
+    /// The caller opens the port, so that a conflict shows before the data are loaded.
+    pub fn new(listeners: Option<Vec<TcpListener>>) -> RegionsFeature {
+        RegionsFeature { listeners: Mutex::new(listeners) }
+    }
+}
+
+impl Feature for RegionsFeature {
+    fn subcommands(&self) -> Option<(&'static str, &'static [NodeCommand])> {
+        Some(("slotward", commands::SUBCOMMANDS))
+    }
+
+    fn start(&self, node: &Arc<Node>) -> anyhow::Result<()> {
+        super::start(node, self.listeners.lock().take())
+    }
+
+    fn info(&self, node: &Node, section: &str, out: &mut String) {
+        if section == "regions" {
+            super::info(node, out);
+        }
+    }
+
+    fn on_publish(&self, node: &Node, scope: Scope, channel: &[u8], message: &[u8]) {
+        active::forward(node, scope, channel, message);
+    }
+
+    fn stop(&self, node: &Node) {
+        super::finish(node);
+    }
+}

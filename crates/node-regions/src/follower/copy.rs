@@ -1,0 +1,194 @@
+//! The follower's end of a copy. Slots are replaced only once their whole copy is in a local file.
+
+use std::rc::Rc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use anyhow::bail;
+use serde_bytes::ByteBuf;
+use slotward_keyspace::DbIndex;
+use slotward_node::execution::apply::{Applier, ApplyError};
+use slotward_regions::{CopyJob, Record, Scope, encode_empty};
+use slotward_resp::encode_command;
+use slotward_topology::SlotRanges;
+use slotward_types::{ReplOffset, Slot};
+
+use super::Follower;
+use super::apply::{Commands, OUT_OF_MEMORY, UNITS_PER_YIELD};
+use crate::protocol::{CopyHeader, Request, SourceMaster};
+use crate::spool::Spool;
+use crate::{RETRY_DELAY, TICK, definitions, memory, status};
+
+/// The time for which a copy that did not fit is not requested again, unless memory is freed.
+const REFUSAL_TTL: Duration = Duration::from_secs(60);
+
+impl Follower {
+    pub(super) async fn run_copy(self: Rc<Self>, job: CopyJob, source: SourceMaster) {
+        let slots = || job.slots(|slot| self.node.tenure(slot));
+        match self.while_source_lasts(source.id, self.download(&slots(), &source)).await {
+            Ok(None) => self.stop(&slots(), OUT_OF_MEMORY),
+            Ok(Some((header, parts))) => {
+                let _turn = self.installing.lock().await;
+                let installed = self.install(&job, header, parts).await;
+                self.node.regions.is_loading_copy.store(false, Ordering::SeqCst);
+                if let Err(error) = installed {
+                    self.stop(&slots(), &format!("{error:#}"));
+                }
+            }
+            Err(error) if self.is_current() => {
+                status::report(
+                    &self.node.regions.stats.link_error,
+                    format!("a copy from the primary region failed: {error:#}"),
+                );
+                tokio::time::sleep(RETRY_DELAY).await;
+            }
+            Err(_) => {}
+        }
+        self.receiver.borrow_mut().on_copy_ended(&job);
+    }
+
+    /// Whether data of this size is expected to fit in place of the slots' data.
+    async fn has_room(&self, slots: &SlotRanges, bytes: u64) -> bool {
+        let maxmemory = self.memory_max();
+        let fits = |added: u64| {
+            let added = added.saturating_sub(self.node.tier_free_bytes());
+            added == 0 || self.node.measure_memory().saturating_add(added) <= maxmemory
+        };
+        maxmemory == 0
+            || fits(bytes)
+            || fits(bytes.saturating_sub(memory::of_slots(&self.node, slots).await))
+    }
+
+    /// Returns `None` if the copy does not fit in memory.
+    async fn download(
+        &self,
+        slots: &SlotRanges,
+        source: &SourceMaster,
+    ) -> anyhow::Result<Option<(CopyHeader, Spool<ByteBuf>)>> {
+        if let Some((bytes, at)) = self.refused_copy.get()
+            && at.elapsed() < REFUSAL_TTL
+            && !self.has_room(slots, bytes).await
+        {
+            return Ok(None);
+        }
+        let mut parts = Spool::new(&self.node)?;
+        let mut connection = self.connect(source).await?;
+        connection.send(&Request::Copy(self.region.clone(), slots.clone())).await?;
+        let header: CopyHeader = connection.receive_reply().await?;
+        if !self.has_room(slots, header.bytes).await {
+            self.refused_copy.set(Some((header.bytes, Instant::now())));
+            return Ok(None);
+        }
+        while let Some(part) = connection.receive_reply().await? {
+            parts.write(part).await?;
+        }
+        parts.rewind()?;
+        Ok(Some((header, parts)))
+    }
+
+    async fn install(
+        &self,
+        job: &CopyJob,
+        header: CopyHeader,
+        mut parts: Spool<ByteBuf>,
+    ) -> anyhow::Result<()> {
+        let node = &self.node;
+        let slots = node.with_positions(|positions, _| {
+            self.receiver.borrow().replaceable(job, &header.lineages, positions)
+        });
+        let covers = |slot| slots.contains(slot) && job.covers(slot, node.tenure(slot));
+        if slots.is_empty() {
+            return Ok(());
+        }
+        anyhow::ensure!(self.has_room(&slots, header.bytes).await, OUT_OF_MEMORY);
+        // The positions are cleared before the data changes, and set only after all of it is
+        // logged. A crash or failover in between thus leaves slots without a position, which are
+        // copied again and keep the region from switching.
+        let clear = || {
+            if self.is_held(&slots) {
+                return None;
+            }
+            node.regions.is_loading_copy.store(true, Ordering::SeqCst);
+            Some(Record::Clear(slots.slots().filter(|slot| covers(*slot)).collect()))
+        };
+        self.log_record(clear).await?;
+        let mut deletions = Vec::new();
+        if node.is_cluster() {
+            // Replicas may have keys that a failed transaction deleted here.
+            slots.slots().for_each(|slot| encode_empty(&mut deletions, slot, None));
+        } else {
+            deletions = definitions::drop_commands(node);
+            encode_command(&mut deletions, [&b"FLUSHALL"[..]]);
+        }
+        self.apply_part(&deletions, covers).await?;
+        while let Some(part) = parts.read().await? {
+            self.apply_part(&part, covers).await?;
+        }
+        self.log_record(|| {
+            Some(Record::Set(
+                header.lineages.clone().into_iter().filter(|(slot, _)| covers(*slot)).collect(),
+            ))
+        })
+        .await?;
+        *node.regions.stats.link_error.lock() = None;
+        tracing::info!("Copied {} slots from the primary region", slots.count());
+        node.regions.stats.slots_copied.fetch_add(slots.count() as u64, Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// Whether a forced switch may rely on the data that these slots have now.
+    fn is_held(&self, slots: &SlotRanges) -> bool {
+        let hold = *self.node.regions.copy_hold.lock();
+        hold.is_some_and(|(term, until)| term == self.region.term && Instant::now() < until)
+            && slots.intersects(&self.node.regions.positioned.load())
+    }
+
+    /// Logs a record in a barrier action, which excludes the handoff of a slot move. Waits while
+    /// `record` returns `None`.
+    async fn log_record(&self, record: impl Fn() -> Option<Record>) -> anyhow::Result<()> {
+        let try_append = || {
+            let record = self.is_writable().then(&record).flatten();
+            record.inspect(|record| self.node.append_record(record)).is_some()
+        };
+        while !self.node.barrier.run(try_append).await {
+            tokio::time::sleep(TICK).await;
+            self.wait_writable().await?;
+        }
+        Ok(())
+    }
+
+    async fn apply_part(&self, part: &[u8], covers: impl Fn(Slot) -> bool) -> anyhow::Result<()> {
+        let node = &self.node;
+        let is_cluster = self.node.is_cluster();
+        if let Some(error) = node.persistence.aof.write_error() {
+            bail!(error);
+        }
+        let mut applier = Applier::new(&self.worker);
+        let mut parser = node.log_parser(ReplOffset(0), 0);
+        parser.feed(part);
+        while let units = parser.next_units(UNITS_PER_YIELD)?
+            && !units.is_empty()
+        {
+            for (db, argv) in units.iter().flat_map(|unit| unit.commands()) {
+                let command = Commands::from_iter([(DbIndex(db), argv)]);
+                ApplyError::check(node, &command)?;
+                let Scope::Slot(slot) = node.scope_of(is_cluster, db, argv) else {
+                    bail!("a copy has a command that is not a write to one slot")
+                };
+                let log = |has_succeeded| {
+                    if has_succeeded {
+                        self.append(&command)
+                    }
+                };
+                while !applier.apply_if(&command, || self.is_writable() && covers(slot), log).await
+                    && covers(slot)
+                {
+                    self.wait_writable().await?;
+                }
+                applier.outcome()?;
+            }
+            self.yield_now().await;
+        }
+        Ok(())
+    }
+}

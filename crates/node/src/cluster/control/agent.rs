@@ -1,0 +1,817 @@
+//! The task that owns the node's state machine. All input arrives through one channel, so no lock
+//! is needed.
+
+mod recovery;
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use arc_swap::ArcSwap;
+use slotward_config::SentinelAddress;
+use slotward_encryption::key_store;
+use slotward_failover::{
+    DataPlane, Entry, FailoverMode, MoveEvent, NodeConfig, NodeEffect, NodeEvent, NodeMachine,
+    NodeRole, Outcome, PersistId, ProposalId, Registration, Rejected, SentinelId, ToNode,
+};
+use slotward_node_base::platform::clock;
+use slotward_node_base::services::disk_health::DiskUser;
+use slotward_proto::control::NodeMessage;
+use slotward_system::LogContext;
+use slotward_topology::{
+    Health, PromotionRecord, ReleasedGroup, ShardId, SharedStateKind, Topology,
+};
+use slotward_types::{Epoch, Incarnation, Millis, ReplOffset};
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::time::Instant;
+
+use super::changes;
+use super::emptied::EmptyShardTracker;
+use super::orders::{self, DataPlaneControl, Order};
+use super::orphans::Orphans;
+use super::proposals::{can_commit, propose_with_retry};
+use super::replacement;
+use super::state_file::StateFile;
+use super::streams::{self, Proposal, Sentinel, Stream};
+use super::{
+    ClusterChange, ClusterChangeError, NO_REQUESTER, SentinelGroup, release, topology_file,
+};
+use crate::node::Node;
+use crate::persistence::disk_monitor;
+
+/// The tick interval while the state machine is not idle. Well below the heartbeat interval and the
+/// reconnect wait.
+const TICK: Duration = Duration::from_millis(10);
+/// Maximum time that a client waits for its committed change to reach this node.
+const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(2);
+/// The interval between checks for orphaned masters.
+const ORPHAN_CHECK_INTERVAL: Millis = Millis(1000);
+const PROBE_TIMEOUT: Duration = Duration::from_millis(20);
+const NO_MAJORITY: &str = "NOQUORUM a majority of sentinels is unreachable, so no failover is \
+    possible: start them, or run slotward cluster recover";
+/// The retry interval for writing the node's state.
+const STATE_RETRY_INTERVAL: Duration = Duration::from_millis(200);
+
+/// A message to the agent.
+#[derive(Debug)]
+pub(super) enum Input {
+    /// An event for the state machine.
+    Event(NodeEvent),
+    /// A stream to the sentinel at this address opened. Carries its outgoing queue.
+    StreamOpened(SentinelId, Arc<str>, mpsc::Sender<NodeMessage>),
+    /// The stream closed.
+    StreamClosed(SentinelId),
+    /// A client's change request, with the client's identity.
+    Change(ClusterChange, String, oneshot::Sender<Result<String, ClusterChangeError>>),
+    /// Requests the cluster status from the sentinels.
+    Status(oneshot::Sender<Option<String>>),
+    /// Requests the last topology that the node accepted.
+    LastTopology(oneshot::Sender<Option<String>>),
+    /// Requests a rebuild of the sentinel group from the last accepted topology.
+    Rebuild(oneshot::Sender<Result<(), String>>),
+    /// A sentinel is connected to another process with this node's id.
+    Duplicate,
+    /// The log has registered this later incarnation of the node.
+    Superseded(Incarnation),
+    /// Requests the cluster history.
+    History { since_ms: u64, count: u64, to: oneshot::Sender<Option<String>> },
+    /// Requests whether the sentinels can commit an entry now.
+    HasQuorum(oneshot::Sender<bool>),
+    /// Proposes an entry without waiting. The outcome shows in the topology.
+    Propose(Entry),
+    /// Republishes the slot map to the data plane.
+    Republish,
+    /// The outcome of a change. The client gets its reply once this node has that topology version.
+    ChangeDone(Waiter),
+    /// The settings changed, and possibly this node's registration with the given sentinel group.
+    /// The sender is dropped once the change is visible locally.
+    Announce(Option<SentinelGroup>, std::sync::mpsc::Sender<()>),
+    /// Replaces the list of sentinels.
+    Sentinels(Vec<SentinelAddress>),
+    /// Requests shutdown. The sender is notified when the process may exit.
+    Stop(oneshot::Sender<()>),
+    /// Shutdown was aborted.
+    StopCancelled,
+    /// An operator releases the node while its sentinels are unreachable.
+    Release(ReleasedGroup, oneshot::Sender<Result<(), String>>),
+    /// The node is a plain server now.
+    Released,
+}
+
+/// A client waiting for its change to reach this node.
+#[derive(Debug)]
+pub(super) struct Waiter {
+    version: u64,
+    deadline: Instant,
+    /// Whether to flush the node's data after it has left its shard.
+    then_flush: bool,
+    reply: Result<String, ClusterChangeError>,
+    reply_tx: oneshot::Sender<Result<String, ClusterChangeError>>,
+}
+
+/// The agent's startup parameters.
+pub(super) struct AgentParams {
+    pub(super) node: Arc<Node>,
+    pub(super) file: StateFile,
+    pub(super) topology_path: PathBuf,
+    pub(super) config: NodeConfig,
+    /// This node's desired registration.
+    pub(super) myself: Registration,
+    pub(super) sentinels: Vec<Sentinel>,
+    pub(super) health: Arc<ArcSwap<Health>>,
+    pub(super) inbox: (mpsc::UnboundedSender<Input>, mpsc::UnboundedReceiver<Input>),
+}
+
+struct Agent {
+    node: Arc<Node>,
+    machine: NodeMachine,
+    myself: Registration,
+    sentinels: Vec<Sentinel>,
+    /// The task that maintains each sentinel's stream, by address.
+    stream_tasks: BTreeMap<Arc<str>, tokio::task::AbortHandle>,
+    health: Arc<ArcSwap<Health>>,
+    inbox_tx: mpsc::UnboundedSender<Input>,
+    streams: BTreeMap<SentinelId, Stream>,
+    orders: mpsc::UnboundedSender<Order>,
+    persist_tx: mpsc::UnboundedSender<(PersistId, slotward_failover::NodeState)>,
+    data_plane: Rc<DataPlaneControl>,
+    waiters: Vec<Waiter>,
+    stop_waiters: Vec<oneshot::Sender<()>>,
+    empty_shard: EmptyShardTracker,
+    orphans: Orphans,
+    /// The time of the last check for orphaned masters.
+    orphans_checked_at: Millis,
+    effects: Vec<NodeEffect>,
+    file: Arc<StateFile>,
+    topology_path: PathBuf,
+    /// The last accepted topology, possibly from an earlier incarnation. Persisted to
+    /// `topology_path`.
+    accepted_topology: watch::Sender<Arc<Topology>>,
+    /// Whether this incarnation has ever been registered.
+    was_registered: bool,
+    /// The last logged state, to avoid duplicate messages.
+    was_ahead: bool,
+    is_superseded: bool,
+    /// The removed shard whose keys have been handed to [`Order::SaveAbandonedKeys`].
+    saved_shard: Option<ShardId>,
+    /// Whether [`Order::Release`], the last data plane operation, has been queued.
+    is_released: bool,
+}
+
+/// Runs the node's side of the control plane until shutdown. Must be called inside a `LocalSet`.
+pub(super) async fn run(params: AgentParams) {
+    let AgentParams {
+        node,
+        file,
+        topology_path,
+        config,
+        myself,
+        sentinels,
+        health,
+        inbox: (inbox_tx, inbox),
+    } = params;
+    let me = file.member();
+    let data_plane = DataPlaneControl::new(Arc::clone(&node), me);
+    let (orders, order_rx) = mpsc::unbounded_channel();
+    let (persist_tx, state_rx) = mpsc::unbounded_channel();
+    slotward_tasks::spawn_local(orders::run(Rc::clone(&data_plane), order_rx, inbox_tx.clone()));
+    let file = Arc::new(file);
+    let state_disk = Arc::clone(&node.persistence.disk.state);
+    slotward_tasks::spawn_local(write_states(
+        Arc::clone(&file),
+        state_disk,
+        state_rx,
+        inbox_tx.clone(),
+    ));
+    disk_monitor::start_probe(&node, file.lock_path());
+    let (accepted_topology, topology_rx) =
+        watch::channel(config.last_topology.clone().unwrap_or_default());
+    slotward_tasks::spawn_local(topology_file::run_writer(topology_path.clone(), topology_rx));
+    let mut agent = Agent {
+        file,
+        topology_path,
+        accepted_topology,
+        was_registered: false,
+        was_ahead: false,
+        is_superseded: false,
+        saved_shard: None,
+        machine: NodeMachine::new(clock::boot_now(), config),
+        node,
+        myself,
+        sentinels: Vec::new(),
+        stream_tasks: BTreeMap::new(),
+        health,
+        inbox_tx,
+        streams: BTreeMap::new(),
+        orders,
+        persist_tx,
+        data_plane,
+        waiters: Vec::new(),
+        stop_waiters: Vec::new(),
+        orphans: Orphans::default(),
+        empty_shard: EmptyShardTracker::default(),
+        orphans_checked_at: Millis(0),
+        effects: Vec::new(),
+        is_released: false,
+    };
+    agent.connect_to(sentinels);
+    handle_inputs(agent, inbox).await;
+}
+
+/// Drives the agent until the node stops or is released.
+async fn handle_inputs(mut agent: Agent, mut inbox: mpsc::UnboundedReceiver<Input>) {
+    let mut last_tick = Instant::now();
+    loop {
+        // Pause while a worker is stuck, so that sentinels and replicas see the node as hung.
+        while agent.node.process.stalls.is_stuck() {
+            tokio::time::sleep(TICK).await;
+        }
+        tokio::select! {
+            input = inbox.recv() => match input {
+                Some(Input::Released) | None => return,
+                Some(input) => agent.on_input(input),
+            },
+            () = tokio::time::sleep_until(agent.next_tick(last_tick)) => {
+                last_tick = Instant::now();
+                agent.on_tick();
+            }
+            () = agent.node.process.shutdown.stopping() => return,
+        }
+    }
+}
+
+/// Persists promises in order, skipping superseded states. Each write replaces the whole file, so a
+/// failed write can be retried.
+async fn write_states(
+    file: Arc<StateFile>,
+    disk: Arc<DiskUser>,
+    mut states: mpsc::UnboundedReceiver<(PersistId, slotward_failover::NodeState)>,
+    inbox: mpsc::UnboundedSender<Input>,
+) {
+    while let Some(mut newest) = states.recv().await {
+        loop {
+            while let Ok(newer) = states.try_recv() {
+                newest = newer;
+            }
+            let file = Arc::clone(&file);
+            let disk = Arc::clone(&disk);
+            let state = newest.1;
+            // The disk monitor reports an error.
+            let write = move || disk.write(|| file.write(state));
+            if let Ok(Ok(())) = slotward_tasks::spawn_blocking(write).await {
+                break;
+            }
+            tokio::time::sleep(STATE_RETRY_INTERVAL).await;
+        }
+        if inbox.send(Input::Event(NodeEvent::Persisted(newest.0))).is_err() {
+            return;
+        }
+    }
+}
+
+impl Agent {
+    /// The time of the next tick.
+    fn next_tick(&self, last: Instant) -> Instant {
+        let idle = match self.waiters[..] {
+            [] => self.machine.idle_until().since(clock::boot_now()),
+            _ => Millis(0),
+        };
+        let orphans = last + Duration::from_millis(ORPHAN_CHECK_INTERVAL.0);
+        (Instant::now() + Duration::from_millis(idle.0)).clamp(last + TICK, orphans)
+    }
+
+    fn on_tick(&mut self) {
+        self.step(NodeEvent::Tick);
+        let now = clock::boot_now();
+        if now.since(self.orphans_checked_at) >= ORPHAN_CHECK_INTERVAL {
+            self.orphans_checked_at = now;
+            self.reassign_if_needed(now);
+            self.log_stale_sentinels();
+            self.save_abandoned_keys();
+            self.maintain_rollbacks();
+            self.discover_sentinels();
+        }
+    }
+
+    /// Connects to the members that `sentinels` omits. Leases and failovers need a majority of all.
+    fn discover_sentinels(&mut self) {
+        let all =
+            self.node.cluster.directory.with_discovered(&self.node.live.load().settings.sentinels);
+        let Some(all) = all else { return };
+        let names = all.iter().map(|address| format!("{}:{}", address.host, address.grpc_port));
+        if names.ne(self.sentinels.iter().map(|sentinel| &**sentinel.name())) {
+            self.on_input(Input::Sentinels(all));
+        }
+    }
+
+    /// Reassigns this node if needed: replaces its former identity after its directory was lost or,
+    /// if selected, replicates an orphaned master or the master that took its slots.
+    fn reassign_if_needed(&mut self, now: Millis) {
+        let settings = &self.node.live.load().settings;
+        let Some(topology) = self.machine.topology() else { return };
+        if settings.cluster_enabled
+            && let Some(step) =
+                replacement::next_step(self.myself.member.node, topology, &self.health.load())
+            && (topology.shard_of(self.myself.member.node).is_some()
+                || !changes::has_keys(&self.node))
+        {
+            tracing::info!(?step, "replacing the previous node at this address");
+            let (to, _reply) = oneshot::channel();
+            return self.on_change(step, NO_REQUESTER.to_owned(), to);
+        }
+        if !settings.cluster_enabled || !settings.cluster_allow_replica_migration {
+            return;
+        }
+        let me = self.myself.member.node;
+        let barrier = settings.cluster_migration_barrier as usize;
+        let health = self.health.load();
+        let new_owner = || self.empty_shard.migration_target(now, me, topology);
+        let new_owner = || new_owner().filter(|_| self.node.cluster.open_slots.is_empty());
+        let orphan = self.orphans.migration_target(now, me, topology, &health, barrier);
+        if let Some(master) = orphan.or_else(new_owner) {
+            tracing::info!(%master, "migrating to a master that is orphaned or took this node's slots");
+            // If this is rejected, the next check retries if still needed.
+            let (to, _reply) = oneshot::channel();
+            self.on_change(ClusterChange::Replicate(master), NO_REQUESTER.to_owned(), to);
+        }
+    }
+
+    fn on_input(&mut self, input: Input) {
+        match input {
+            Input::Event(event) => self.on_event(event),
+            Input::StreamOpened(id, address, outbox) => {
+                self.streams.insert(id, Stream::new(address, outbox));
+                self.step(NodeEvent::SentinelUp(id));
+            }
+            Input::StreamClosed(id) => {
+                self.streams.remove(&id);
+                self.step(NodeEvent::SentinelDown(id));
+            }
+            Input::Sentinels(addresses) => {
+                let connector =
+                    self.node.network.security.connector(&self.node.live.load().settings);
+                let sentinels = addresses.iter().filter_map(|address| {
+                    Sentinel::new(address, connector.clone())
+                        .inspect_err(|error| tracing::warn!("sentinel {address}: {error:#}"))
+                        .ok()
+                });
+                self.connect_to(sentinels.collect());
+            }
+            Input::Change(change, by, to) => self.on_change(change, by, to),
+            Input::Propose(entry) => {
+                let sentinels = self.sentinels_connected_first();
+                slotward_tasks::spawn_local(async move {
+                    drop(
+                        streams::propose(
+                            &sentinels,
+                            Proposal::anonymous(&entry),
+                            streams::REQUEST_TIMEOUT,
+                        )
+                        .await,
+                    );
+                });
+            }
+            Input::Announce(sentinel_group, published) => {
+                self.announce(sentinel_group.as_ref(), published)
+            }
+            Input::LastTopology(to) => self.describe_topology(to),
+            Input::Rebuild(to) => self.rebuild(to),
+            Input::HasQuorum(to) => self.check_quorum(move |has_quorum| {
+                // The caller may be gone.
+                let _closed = to.send(has_quorum);
+            }),
+            Input::Duplicate => self.on_duplicate(),
+            Input::Superseded(by) => self.on_superseded(by),
+            Input::Status(to) => self.describe_status(to),
+            Input::History { since_ms, count, to } => {
+                let sentinels = self.sentinels_connected_first();
+                slotward_tasks::spawn_local(async move {
+                    drop(to.send(streams::history(&sentinels, since_ms, count).await));
+                });
+            }
+            Input::Republish => self.data_plane.republish(),
+            Input::ChangeDone(waiter) => {
+                self.waiters.push(waiter);
+                self.reply_to_waiters();
+            }
+            Input::Stop(done) => {
+                self.stop_waiters.push(done);
+                self.step(NodeEvent::StopRequested);
+            }
+            Input::StopCancelled => {
+                self.stop_waiters.clear();
+                self.step(NodeEvent::StopCancelled);
+            }
+            Input::Release(released, to) => drop(to.send(self.release(released))),
+            Input::Released => {}
+        }
+    }
+
+    fn announce(
+        &mut self,
+        sentinel_group: Option<&SentinelGroup>,
+        published: std::sync::mpsc::Sender<()>,
+    ) {
+        let settings = &self.node.live.load().settings;
+        let myself = super::registration(settings, self.myself.member, sentinel_group);
+        let known = self.machine.topology().cloned().unwrap_or_default();
+        self.data_plane.publish(&orders::with_myself(known, &myself));
+        drop(published);
+        if self.myself != myself {
+            super::set_local_host(&self.node, &myself);
+            self.myself = myself.clone();
+            self.step(NodeEvent::Announced(Box::new(myself)));
+        }
+    }
+
+    /// Passes an event to the state machine, after handling the parts that concern the agent.
+    fn on_event(&mut self, event: NodeEvent) {
+        if let NodeEvent::FromSentinel(..) = event {
+            self.node.cluster.moves.replica_slots.on_sentinel_contact(clock::boot_now());
+        }
+        if let NodeEvent::FromSentinel(_, ToNode::Health(health)) = &event {
+            let before = self.health.swap(self.adjusted_health(health));
+            let has_lost_shard = |health: &Health| {
+                self.machine.topology().is_some_and(|known| known.has_lost_shard(health))
+            };
+            if has_lost_shard(&before) != has_lost_shard(health) {
+                self.data_plane.republish();
+            }
+        }
+        if let NodeEvent::FromSentinel(id, ToNode::Ack(ack)) = &event
+            && let Some(stream) = self.streams.get_mut(id)
+        {
+            stream.on_ack(ack.seq);
+        }
+        if let NodeEvent::HistoryEnded { epoch, end } = event {
+            self.log_discarded_writes(epoch, end);
+        }
+        self.step(event);
+    }
+
+    /// Releases the node at an operator's request. Allowed only if no sentinel is reachable.
+    fn release(&mut self, released: ReleasedGroup) -> Result<(), String> {
+        if let Some(open) = self.streams.values().next() {
+            return Err(release::sentinel_reachable_error(&open.address));
+        }
+        self.perform(NodeEffect::Release(released));
+        Ok(())
+    }
+
+    /// Maintains streams to exactly these sentinels.
+    fn connect_to(&mut self, sentinels: Vec<Sentinel>) {
+        let is_listed = |name: &Arc<str>| sentinels.iter().any(|sentinel| sentinel.name() == name);
+        self.stream_tasks.retain(|name, task| {
+            let should_keep = is_listed(name);
+            if !should_keep {
+                task.abort();
+            }
+            should_keep
+        });
+        let removed_ids: Vec<SentinelId> = self
+            .streams
+            .iter()
+            .filter(|(_, open)| !is_listed(&open.address))
+            .map(|(id, _)| *id)
+            .collect();
+        for id in removed_ids {
+            self.on_input(Input::StreamClosed(id));
+        }
+        let me = self.machine.member();
+        for sentinel in &sentinels {
+            let sentinel = sentinel.clone();
+            let inbox = self.inbox_tx.clone();
+            let directory = Arc::clone(&self.node.cluster.directory);
+            self.stream_tasks.entry(Arc::clone(sentinel.name())).or_insert_with(|| {
+                slotward_tasks::spawn_local(sentinel.maintain_stream(me, directory, inbox))
+                    .abort_handle()
+            });
+        }
+        self.sentinels = sentinels;
+    }
+
+    fn step(&mut self, event: NodeEvent) {
+        if self.is_released {
+            return;
+        }
+        let (repl_id, offset) = self.node.replication.id_and_offset();
+        let in_sync = self.node.in_sync.is_used(&self.node);
+        let last_write_offset = self.node.replication.last_write_offset();
+        let stale_failover = self.node.live.load().settings.stale_replica_failover;
+        let rollback_files = self.node.persistence.rollbacks.count();
+        let data = DataPlane {
+            repl_id,
+            offset,
+            last_write_offset,
+            in_sync,
+            stale_failover,
+            rollback_files,
+            indexing: self.node.is_indexing(),
+            disk: self.node.persistence.disk.status(),
+            cannot_persist: self.node.persistence.aof.write_error().is_some()
+                || self.node.persistence.saves.refuses_writes(&self.node.live.load().settings),
+            lag_max: self.node.live.load().lag_max(),
+        };
+        let mut effects = std::mem::take(&mut self.effects);
+        self.machine.step(clock::boot_now(), data, event, &mut effects);
+        self.node.regions.active.set_features(self.machine.features().unwrap_or_default());
+        let (shard, epoch) = self.machine.data_epoch();
+        self.node.replication.advance_shard_epoch(shard.map(|shard| (shard, epoch)));
+        for effect in effects.drain(..) {
+            self.perform(effect);
+        }
+        self.effects = effects;
+        // Must run after queueing the data plane operations for a newer topology.
+        self.reply_to_waiters();
+    }
+
+    fn perform(&mut self, effect: NodeEffect) {
+        match effect {
+            NodeEffect::Persist(id, state) => {
+                // The writer exits only after the agent's inbox has closed.
+                let _result = self.persist_tx.send((id, state));
+            }
+            NodeEffect::Broadcast(message) => {
+                for stream in self.streams.values_mut() {
+                    stream.send(message.clone());
+                }
+            }
+            NodeEffect::Send(id, message) => {
+                if let Some(stream) = self.streams.get_mut(&id) {
+                    stream.send(message);
+                }
+            }
+            NodeEffect::Propose(id, entry) if self.evicts_while_blocked(&entry) => {
+                drop(self.inbox_tx.send(Input::Event(NodeEvent::Proposed(id, Outcome::Unknown))));
+            }
+            NodeEffect::Propose(id, entry) => self.propose(id, entry),
+            NodeEffect::Follow { epoch, master, host, port } => {
+                let use_tls = self.node.live.load().settings.tls_replication;
+                let known = self.machine.topology().and_then(|all| all.nodes.get(&master.node));
+                let port = known.map_or(port, |known| known.port_for(use_tls));
+                tracing::info!(%epoch, master = %master.node, host, port, "starting replication from master");
+                self.order(Order::Follow { epoch, master, host, port });
+            }
+            NodeEffect::BecomeMaster { epoch } => {
+                tracing::info!(%epoch, "becoming master");
+                self.order(Order::BecomeMaster { epoch });
+            }
+            NodeEffect::Detach => self.order(Order::Detach),
+            NodeEffect::Release(released) => {
+                self.is_released = true;
+                // The file may not exist.
+                let _absent = key_store().remove(&self.topology_path);
+                self.order(Order::Release(released));
+            }
+            NodeEffect::Halt(id) => self.order(Order::Halt(id)),
+            NodeEffect::AcceptWrites { epoch, until } => {
+                tracing::info!(%epoch, "accepting writes");
+                self.data_plane.set_lease(Some((epoch, until)));
+            }
+            NodeEffect::Lease { epoch, until } => self.data_plane.set_lease(Some((epoch, until))),
+            NodeEffect::RefuseWrites => {
+                tracing::info!("refusing writes");
+                self.data_plane.set_lease(None);
+            }
+            NodeEffect::Await { epoch, members } => self.node.in_sync.set_awaited(epoch, members),
+            NodeEffect::Publish(topology) => self.publish(topology),
+            NodeEffect::PingReplicas(ping) => self.node.replication.ping_replicas(&ping),
+            NodeEffect::ReplyToMaster(ack) => self.node.replication.send_lease_ack(&ack),
+            NodeEffect::ProbeMaster { epoch, host, port } => self.probe(epoch, host, port),
+            NodeEffect::Stop => {
+                match self.machine.role() {
+                    NodeRole::Master | NodeRole::Halted => {
+                        tracing::warn!(
+                            "no replica took over from this master: its shard is unavailable"
+                        );
+                    }
+                    NodeRole::Replica | NodeRole::Unassigned => {}
+                }
+                let done = std::mem::take(&mut self.stop_waiters);
+                self.order(Order::Stop(done));
+            }
+        }
+    }
+
+    /// Logs the writes discarded after this node was deposed as master of `epoch`.
+    fn log_discarded_writes(&self, epoch: Epoch, end: ReplOffset) {
+        let me = self.machine.member();
+        let shard = self.machine.topology().and_then(|topology| topology.shard_of(me.node));
+        let deposed_this_node =
+            |takeover: &&PromotionRecord| takeover.from == me && takeover.epoch > epoch;
+        let takeover = shard.and_then(|shard| shard.takeovers.iter().find(deposed_this_node));
+        let Some(PromotionRecord { to, cut, .. }) = takeover else { return };
+        let taken = cut.taken;
+        let lost = end.0.saturating_sub(cut.taken.0);
+        if lost == 0 {
+            tracing::info!(%epoch, %end, to = %to.node, "deposed: the new master has all writes");
+        } else {
+            tracing::warn!(
+                %epoch, %taken, %end, to = %to.node,
+                "deposed: discarding {lost} bytes of unreplicated writes"
+            );
+        }
+    }
+
+    fn order(&self, order: Order) {
+        assert!(self.orders.send(order).is_ok(), "the order task outlives the agent");
+    }
+
+    fn publish(&mut self, topology: Arc<Topology>) {
+        // Queue cluster-wide state before any operation that lets the node serve. A master promoted
+        // during a switch between regions must not accept a write before it knows that its region
+        // has yielded (rule 17 of docs/internals/cross-region.md).
+        for kind in SharedStateKind::ALL {
+            // Outside cluster mode, these are replicated with the data.
+            let is_data = matches!(kind, SharedStateKind::Functions | SharedStateKind::Indexes);
+            let is_shared = !is_data || self.node.is_cluster();
+            if is_shared && self.data_plane.update_version(kind, &topology) {
+                self.order(Order::ApplySharedState(kind, topology.shared_state(kind).clone()));
+            }
+        }
+        self.update_log_context(&topology);
+        let previous = self.accepted_topology.send_replace(Arc::clone(&topology));
+        self.keep_for_rollback(previous);
+        let me = self.myself.member;
+        let is_registered = topology.nodes.get(&me.node).is_some_and(|node| node.member() == me);
+        self.was_registered |= is_registered;
+        self.node.cluster.is_registered.store(is_registered, Ordering::Relaxed);
+        self.empty_shard.on_topology(clock::boot_now(), self.myself.member.node, &topology);
+        let local_view = orders::with_myself(topology.clone(), &self.myself);
+        self.data_plane.publish(&local_view);
+        self.node.cluster.moves.notify(MoveEvent::Topology(topology));
+    }
+
+    /// Adds this node's address, shard and epoch to the log context.
+    fn update_log_context(&self, topology: &Topology) {
+        let me = self.myself.member.node;
+        let shard = topology.shard_of(me);
+        slotward_system::set_log_context(LogContext {
+            node: Some(format!("{}:{}", self.myself.host, self.myself.port)),
+            shard: shard.map(|shard| shard.name.clone()),
+            epoch: shard.map(|shard| shard.epoch.0),
+        });
+    }
+
+    fn reply_to_waiters(&mut self) {
+        if self.waiters.is_empty() {
+            return;
+        }
+        let version = self.machine.topology().map_or(0, |topology| topology.version);
+        let now = Instant::now();
+        let is_complete = self.data_plane.is_shared_state_applied();
+        let due = |waiter: &mut Waiter| {
+            (waiter.version <= version && is_complete) || waiter.deadline <= now
+        };
+        for waiter in self.waiters.extract_if(.., due).collect::<Vec<_>>() {
+            let Waiter { then_flush, reply, reply_tx: to, .. } = waiter;
+            if then_flush && reply.is_ok() {
+                self.order(Order::FlushData { reply, to });
+            } else {
+                // The client may have disconnected.
+                drop(to.send(reply));
+            }
+        }
+    }
+
+    /// Whether the entry shrinks the in-sync set while a worker is blocked. The replica may in fact
+    /// have acknowledged, and is needed as a successor.
+    fn evicts_while_blocked(&self, entry: &Entry) -> bool {
+        let Entry::SetInSync { shard, members, .. } = entry else { return false };
+        let shard = self.machine.topology().and_then(|topology| topology.shards.get(shard));
+        self.node.process.stalls.is_blocked()
+            && shard.is_some_and(|shard| !shard.in_sync.members.is_subset(members))
+    }
+
+    fn propose(&self, id: ProposalId, entry: Entry) {
+        let node = self.node.clone();
+        let sentinels = self.sentinels_connected_first();
+        let inbox = self.inbox_tx.clone();
+        slotward_tasks::spawn_local(async move {
+            let outcome = match streams::propose(
+                &sentinels,
+                Proposal::anonymous(&entry),
+                streams::REQUEST_TIMEOUT,
+            )
+            .await
+            {
+                Some((outcome, _)) => outcome,
+                None => {
+                    // No sentinel accepted the proposal. The state machine retries if needed.
+                    tokio::time::sleep(Duration::from_millis(100)).await;
+                    Outcome::Unknown
+                }
+            };
+            if let Outcome::Rejected(rejected) = &outcome {
+                tracing::debug!("refused: {rejected}");
+            }
+            if matches!(entry, Entry::Register(_)) {
+                record_registration(&node, &outcome);
+            }
+            if let (Entry::Register(registration), Outcome::Rejected(Rejected::StaleIncarnation)) =
+                (&entry, &outcome)
+                && let Some(topology) = sentinels[0].topology(streams::REQUEST_TIMEOUT).await
+                && let Some(newer_node) = topology
+                    .nodes
+                    .get(&registration.member.node)
+                    .filter(|node| node.incarnation > registration.member.incarnation)
+            {
+                drop(inbox.send(Input::Superseded(newer_node.incarnation)));
+            }
+            drop(inbox.send(Input::Event(NodeEvent::Proposed(id, outcome))));
+        });
+    }
+
+    /// Returns the sentinels, connected ones first.
+    fn sentinels_connected_first(&self) -> Vec<Sentinel> {
+        let open = |sentinel: &Sentinel| {
+            self.streams.values().any(|stream| stream.address == *sentinel.name())
+        };
+        let mut all = self.sentinels.clone();
+        all.sort_by_key(|sentinel| !open(sentinel));
+        all
+    }
+
+    /// Tells `then` whether the sentinels can commit an entry now. Open streams do not prove that:
+    /// the sentinels may hang, or be cut off from each other.
+    fn check_quorum(&self, then: impl FnOnce(bool) + 'static) {
+        if !self.has_sentinel_quorum() {
+            return then(false);
+        }
+        let sentinels = self.sentinels_connected_first();
+        slotward_tasks::spawn_local(async move { then(can_commit(sentinels).await) });
+    }
+
+    fn probe(&self, epoch: Epoch, host: String, port: u16) {
+        let inbox = self.inbox_tx.clone();
+        slotward_tasks::spawn_local(async move {
+            let reached = slotward_net::is_listening(&host, port, PROBE_TIMEOUT).await;
+            let event = NodeEvent::MasterProbed { epoch, reached };
+            drop(inbox.send(Input::Event(event)));
+        });
+    }
+
+    /// Handles a client's change request: replies immediately if possible, and otherwise proposes
+    /// an entry.
+    fn on_change(
+        &mut self,
+        change: ClusterChange,
+        by: String,
+        reply_tx: oneshot::Sender<Result<String, ClusterChangeError>>,
+    ) {
+        let view = changes::ChangeContext {
+            node: &self.node,
+            topology: self.machine.topology(),
+            me: self.machine.member(),
+            role: self.machine.role(),
+            features: self.machine.features(),
+        };
+        match changes::plan(&view, change) {
+            Err(refusal) => drop(reply_tx.send(Err(refusal.into()))),
+            Ok(changes::Plan::Failover(failover_mode)) => {
+                let inbox = self.inbox_tx.clone();
+                self.check_quorum(move |has_quorum| {
+                    if !has_quorum {
+                        return drop(reply_tx.send(Err(NO_MAJORITY.into())));
+                    }
+                    drop(inbox.send(Input::Event(NodeEvent::FailoverRequested(failover_mode))));
+                    drop(reply_tx.send(Ok("OK".to_owned())));
+                });
+            }
+            Ok(changes::Plan::Done(reply)) => drop(reply_tx.send(Ok(reply))),
+            Ok(changes::Plan::Propose { entry, reply, then_flush }) => {
+                let sentinels = self.sentinels_connected_first();
+                let inbox = self.inbox_tx.clone();
+                let node = Arc::clone(&self.node);
+                let me = self.myself.member.node;
+                slotward_tasks::spawn_local(async move {
+                    let proposal = Proposal { entry: &entry, by: &by };
+                    let result = propose_with_retry(&node, &sentinels, me, proposal).await;
+                    let version = *result.as_ref().unwrap_or(&0);
+                    let reply = result.map(|_| reply);
+                    let deadline = Instant::now() + PROPAGATION_TIMEOUT;
+                    let waiter = Waiter { version, deadline, then_flush, reply, reply_tx };
+                    drop(inbox.send(Input::ChangeDone(waiter)));
+                });
+            }
+        }
+    }
+}
+
+/// The failover mode for a client's request.
+pub(super) fn failover_mode(force: bool) -> FailoverMode {
+    if force { FailoverMode::Takeover } else { FailoverMode::HandOver }
+}
+
+/// Logs a refused registration once, and keeps its cause for the readiness check. The node retries,
+/// but serves nothing meanwhile.
+fn record_registration(node: &Node, outcome: &Outcome) {
+    let Outcome::Rejected(Rejected::Refused(cause)) = outcome else { return };
+    let text = format!("the sentinels refuse to register this node: {cause}");
+    if node.cluster.registration_error.lock().replace(text.clone()).as_ref() != Some(&text) {
+        tracing::error!("{text}");
+    }
+}

@@ -1,0 +1,127 @@
+//! Decides whether a plain server accepts being taken over by sentinels.
+//!
+//! The sentinels' request may be based on stale state: the node may since have been released and
+//! pointed at another master. The node therefore fetches and checks the current topology itself.
+//!
+//! **Invariant:** a node is not taken over if it replicates a master outside the group (so it is
+//! never promoted in that master's place), or if it has its own data while the group has a master.
+//! The exception is a member that has just restarted without its data directory.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use slotward_node_base::services::release_marker;
+use slotward_topology::{Shard, Topology};
+use slotward_types::NodeId;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+use super::streams::Sentinel;
+use super::{SentinelGroup, changes, release};
+use crate::node::Node;
+
+/// Timeout for querying all sentinels in parallel. The requester waits for two seconds.
+const QUERY_TIMEOUT: Duration = Duration::from_millis(900);
+/// The uptime after which a server at a member's address is assumed to have another purpose.
+const REPLACEMENT_UPTIME_SECONDS_MAX: u64 = 60;
+
+/// Checks with the sentinels that this node may join. Returns whether the group is new to the
+/// topology.
+///
+/// # Errors
+/// Returns the error reply if the node refuses.
+pub(super) async fn check_join(
+    node: &Arc<Node>,
+    sentinel_group: &SentinelGroup,
+) -> Result<bool, String> {
+    let topology = fetch_topology(node, sentinel_group).await?;
+    let name = &sentinel_group.name;
+    if topology.unmanaged.released.contains_key(name) {
+        return Err(format!("ERR the sentinels have released {name}"));
+    }
+    let shard = topology.plain_group(name);
+    match release::configured_master(node).filter(|_| node.replication.is_following()) {
+        Some((host, port)) => {
+            let is_member = shard.is_some_and(|shard| is_member(&topology, shard, &host, port));
+            if is_member || shares_group(node, sentinel_group, &host, port).await {
+                return Ok(shard.is_none());
+            }
+            Err(format!("ERR this node replicates {host}:{port}, which is not a member of {name}"))
+        }
+        None if replaces_wiped_member(node, sentinel_group, &topology) => Ok(false),
+        None if shard.is_some() && changes::has_keys(node) => Err(format!(
+            "ERR this node is a master with its own data, and {name} already has a master"
+        )),
+        None => Ok(shard.is_none()),
+    }
+}
+
+/// Whether the node has just started without data, at the address of a replica or former master.
+/// Any keys then come from clients that mistook it for the master. The full sync saves them to a
+/// rollback file.
+fn replaces_wiped_member(node: &Node, sentinel_group: &SentinelGroup, topology: &Topology) -> bool {
+    let settings = &node.live.load().settings;
+    let Some(shard) = topology.plain_group(&sentinel_group.name) else { return false };
+    let host = super::announced_host(settings, &sentinel_group.host, &sentinel_group.sentinels);
+    let port = super::announced_port(settings);
+    let has_my_address = |id: &NodeId| {
+        topology.nodes.get(id).is_some_and(|member| member.host == host && member.port == port)
+    };
+    node.persistence.loading.current().bytes_total == 0
+        && node.uptime_seconds() < REPLACEMENT_UPTIME_SECONDS_MAX
+        && !release_marker::has_release_marker(settings)
+        && shard.members.iter().any(has_my_address)
+        && !has_my_address(&shard.master.node)
+}
+
+/// Fetches the sentinels' newest topology. A majority must reply, because a managed node serves
+/// nothing until they grant it a lease.
+async fn fetch_topology(
+    node: &Arc<Node>,
+    sentinel_group: &SentinelGroup,
+) -> Result<Topology, String> {
+    let connector = node.network.security.connector(&node.live.load().settings);
+    let mut requests = JoinSet::new();
+    for at in &sentinel_group.sentinels {
+        let sentinel =
+            Sentinel::new(at, connector.clone()).map_err(|error| format!("ERR {error:#}"))?;
+        requests.spawn(async move { sentinel.topology(QUERY_TIMEOUT).await });
+    }
+    let replies: Vec<Topology> = requests.join_all().await.into_iter().flatten().collect();
+    let reply_count = replies.len();
+    let total = sentinel_group.sentinels.len();
+    if reply_count <= total / 2 {
+        return Err(format!(
+            "ERR only {reply_count} of {total} sentinels are reachable from this node on their gRPC ports"
+        ));
+    }
+    let newest = replies.into_iter().max_by_key(|topology| topology.version);
+    Ok(newest.expect("a majority replied"))
+}
+
+fn is_member(topology: &Topology, shard: &Shard, host: &str, port: u16) -> bool {
+    let host = changes::known_host(topology, host, port);
+    let found = host.and_then(|host| topology.node_at(&host, port));
+    found.is_some_and(|found| shard.members.contains(&found.id))
+}
+
+/// Whether the master itself reports the same group. It may be registered under another address.
+async fn shares_group(
+    node: &Arc<Node>,
+    sentinel_group: &SentinelGroup,
+    host: &str,
+    port: u16,
+) -> bool {
+    let request = async {
+        let use_tls = node.live.load().settings.tls_replication;
+        let stream = node.connect(use_tls, host, port).await?;
+        node.log_in(stream).await?.request_text(&["SLOTWARD", "GROUP"]).await
+    };
+    let reply = timeout(QUERY_TIMEOUT, request).await;
+    reply.is_ok_and(|reply| reply.is_ok_and(|reply| reply == group_line(sentinel_group)))
+}
+
+/// The reply to `SLOTWARD GROUP`.
+pub fn group_line(sentinel_group: &SentinelGroup) -> String {
+    format!("{} {}", sentinel_group.group, sentinel_group.name)
+}

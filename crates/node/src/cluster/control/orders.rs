@@ -1,0 +1,345 @@
+//! Executes *orders*, the slow data plane operations such as role changes, one at a time and
+//! without blocking heartbeats.
+
+use std::cell::Cell;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use slotward_failover::{FOREVER, HaltId, MoveEvent, NodeEvent, Registration};
+use slotward_node_base::platform::clock;
+use slotward_node_base::services::pause::Paused;
+use slotward_topology::{Member, ReleasedGroup, SharedState, SharedStateKind, SlotMap, Topology};
+use slotward_types::{Epoch, Millis};
+use tokio::sync::{mpsc, oneshot};
+
+use super::agent::Input;
+use super::{ClusterChangeError, changes, demotion, release};
+use crate::cluster::control;
+use crate::cluster::open_slots;
+use crate::cluster::users;
+use crate::execution::script;
+use crate::execution::{self, blocking};
+use crate::node::Node;
+use crate::persistence::rollback;
+use crate::replication::FollowOrder;
+use crate::settings;
+
+/// Maximum time that commands are paused during a master change.
+const PAUSE_MAX: Millis = Millis(1000);
+/// The time that a node keeps redirecting clients after a handover.
+const LINGER: Duration = Duration::from_millis(50);
+const SCRIPT_POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// A potentially slow data plane operation.
+#[derive(Debug)]
+pub(super) enum Order {
+    Follow {
+        epoch: Epoch,
+        master: Member,
+        host: String,
+        port: u16,
+    },
+    BecomeMaster {
+        epoch: Epoch,
+    },
+    Detach,
+    Halt(HaltId),
+    /// The sentinels stopped managing this group. No order follows.
+    Release(ReleasedGroup),
+    /// Prepares to exit. Notifies the senders once execution has stopped and all replies are
+    /// written.
+    Stop(Vec<oneshot::Sender<()>>),
+    /// Applies new cluster-wide state.
+    ApplySharedState(SharedStateKind, SharedState),
+    /// Writes the keys of a shard that no longer exists to a rollback file.
+    SaveAbandonedKeys,
+    /// Flushes the data after the node has left its shard, then replies to the client.
+    FlushData {
+        reply: Result<String, ClusterChangeError>,
+        to: oneshot::Sender<Result<String, ClusterChangeError>>,
+    },
+}
+
+/// Data plane control state, shared by the agent and the order task on one thread.
+pub(super) struct DataPlaneControl {
+    node: Arc<Node>,
+    me: Member,
+    /// The state machine's current lease.
+    lease: Cell<Option<(Epoch, Millis)>>,
+    /// Whether the data belongs to a master rather than being a replica's copy.
+    was_master: Cell<bool>,
+    /// The last version queued for each kind of cluster-wide state.
+    queued_versions: [Cell<u64>; SharedStateKind::ALL.len()],
+}
+
+impl DataPlaneControl {
+    pub(super) fn new(node: Arc<Node>, me: Member) -> Rc<DataPlaneControl> {
+        Rc::new(DataPlaneControl {
+            node,
+            me,
+            lease: Cell::new(None),
+            was_master: Cell::new(false),
+            queued_versions: Default::default(),
+        })
+    }
+
+    /// Sets or clears the lease. Workers see it only while the node is master in that epoch, since
+    /// the promotion may still be in progress.
+    pub(super) fn set_lease(&self, lease: Option<(Epoch, Millis)>) {
+        self.lease.set(lease);
+        let role = &self.node.role;
+        match lease {
+            None => role.drop_lease(),
+            Some((epoch, until)) => {
+                let role_word = role.load();
+                if role_word.is_master() && role_word.epoch() == epoch {
+                    role.set_lease(until);
+                    self.node.end_handover(None);
+                }
+            }
+        }
+    }
+
+    /// Records the topology's version of `kind`, and returns whether it changed. If so, the caller
+    /// must queue an operation to apply it.
+    pub(super) fn update_version(&self, kind: SharedStateKind, topology: &Topology) -> bool {
+        let version = topology.shared_state(kind).version;
+        self.queued_versions[kind as usize].replace(version) != version
+    }
+
+    /// Whether all queued cluster-wide state has been applied.
+    pub(super) fn is_shared_state_applied(&self) -> bool {
+        let is_applied = |kind| {
+            super::versions::applied_version(&self.node, kind)
+                == self.queued_versions[kind as usize].get()
+        };
+        SharedStateKind::ALL.into_iter().all(is_applied)
+    }
+
+    /// Publishes the slot map. The node serves its slots only once it has become master in the
+    /// shard's current epoch.
+    pub(super) fn publish(&self, topology: &Arc<Topology>) {
+        let map = SlotMap::new(Arc::clone(topology), Some(self.me.node));
+        let role_word = self.node.role.load();
+        let shard_epoch = topology.shard_of(self.me.node).map(|shard| shard.epoch);
+        let is_acting_master = role_word.is_master() && shard_epoch == Some(role_word.epoch());
+        let map = if is_acting_master { map } else { map.with_pending_promotion() };
+        let has_lost_shard = topology.has_lost_shard(&control::health(&self.node));
+        let map = if has_lost_shard { map.with_lost_shard() } else { map };
+        if self.node.is_cluster() {
+            open_slots::publish(&self.node, &Arc::new(map));
+        } else {
+            self.node.cluster.slot_map.store(Arc::new(map));
+        }
+        execution::on_slots_changed(&self.node);
+    }
+
+    pub(super) fn republish(&self) {
+        let topology = Arc::clone(self.node.cluster.slot_map.load().topology());
+        self.publish(&topology);
+    }
+
+    fn set_role(&self, master: bool, epoch: Epoch) {
+        if epoch > Epoch(0) {
+            self.was_master.set(master);
+        }
+        self.node.role.set_role(master, epoch);
+        blocking::on_role_changed(&self.node);
+        self.node.in_sync.tick();
+        self.republish();
+        self.set_lease(self.lease.get());
+    }
+
+    async fn execute(&self, order: Order) -> Option<NodeEvent> {
+        let node = &self.node;
+        let replication = &self.node.replication;
+        match order {
+            Order::Follow { epoch, master, host, port } => {
+                let order = FollowOrder { epoch, master, identity: self.me, host, port };
+                return self.follow(order).await;
+            }
+            Order::BecomeMaster { epoch } => {
+                replication.become_master(node, self.me, epoch).await;
+                // Rule 9 of docs/internals/cross-region.md: the era begins before the first write.
+                if node.regions.region().is_some() || node.regions.is_counting() {
+                    node.barrier.run(|| node.log_region_role()).await;
+                }
+                if node.regions.active.used_metadata().is_some() {
+                    node.barrier.run(|| node.resume_metadata(epoch)).await;
+                }
+                // The sentinels' next acknowledgements grant the lease, which ends this pause.
+                node.pause.hold(Paused::Everything, clock::boot_now() + PAUSE_MAX);
+                self.set_role(true, epoch);
+                node.cluster.moves.notify(MoveEvent::BecameMaster(epoch));
+            }
+            Order::Detach => {
+                node.cluster.moves.step_down().await;
+                replication.detach(node).await;
+                self.set_role(true, Epoch(0));
+                if node.is_cluster() {
+                    // The node serves no slots, so split brain is impossible.
+                    node.role.set_lease(FOREVER);
+                }
+                node.end_handover(None);
+            }
+            Order::ApplySharedState(kind, common) => self.apply_shared_state(kind, common).await,
+            Order::SaveAbandonedKeys => {
+                // The keys stay in memory either way.
+                let slots = slotward_types::Slot::all().collect();
+                if let Err(error) = rollback::save_slots(node, &slots).await {
+                    tracing::error!("this node has keys of a shard that was given up: {error:#}");
+                }
+            }
+            Order::FlushData { reply, to } => {
+                let reply = self.flush_data().await.and(reply);
+                // The client may have disconnected.
+                drop(to.send(reply));
+            }
+            Order::Halt(id) => {
+                tokio::select! {
+                    () = self.drain_and_release_lease() => {}
+                    () = interrupt_scripts(node) => {}
+                }
+                replication.halt(node).await;
+                return Some(NodeEvent::Halted(id));
+            }
+            Order::Release(released) => self.release(released).await,
+            Order::Stop(done) => {
+                if node.role.load().is_master() {
+                    self.drain_and_release_lease().await;
+                } else {
+                    // Allow time to redirect paused and late clients.
+                    tokio::time::sleep(LINGER).await;
+                    node.wait_for_workers().await;
+                }
+                // The receiver may have been dropped.
+                for done in done {
+                    let _result = done.send(());
+                }
+            }
+        }
+        None
+    }
+
+    /// Makes this node a replica. If it was a master, returns where its history ended.
+    async fn follow(&self, order: FollowOrder) -> Option<NodeEvent> {
+        let node = &self.node;
+        let before = node.role.load();
+        let successor = (order.host.clone(), order.port);
+        node.cluster.maintenance.set_successor(successor.clone());
+        self.set_role(false, order.epoch);
+        node.cluster.moves.step_down().await;
+        let end = node.replication.follow(node, order).await;
+        node.end_handover(Some(successor));
+        if !before.is_master() || before.epoch() == Epoch(0) {
+            return None;
+        }
+        if !node.is_cluster() {
+            slotward_tasks::spawn_local(demotion::disconnect_clients(Arc::clone(node)));
+        }
+        Some(NodeEvent::HistoryEnded { epoch: before.epoch(), end })
+    }
+
+    /// Applies state that all nodes share.
+    async fn apply_shared_state(&self, kind: SharedStateKind, common: SharedState) {
+        let node = &self.node;
+        match kind {
+            SharedStateKind::Functions => script::install_cluster_functions(node, common).await,
+            SharedStateKind::Users => users::apply_cluster_users(node, common).await,
+            SharedStateKind::Settings => settings::shared::apply_from_cluster(node, common).await,
+            SharedStateKind::Indexes => {
+                let SharedState { version, payload } = common;
+                node.barrier.run(|| node.search.apply_cluster_definitions(version, &payload)).await;
+            }
+            SharedStateKind::Regions => node.apply_regions(&common).await,
+            SharedStateKind::AuthKeys => node.apply_auth_keys(&common),
+        }
+    }
+
+    /// Flushes the data of a node that has left its shard. A master's keys have no other copy, so
+    /// they go to a rollback file first.
+    async fn flush_data(&self) -> Result<(), ClusterChangeError> {
+        let node = &self.node;
+        if self.was_master.get() && changes::has_keys(node) {
+            let saved = rollback::save_slots(node, &slotward_types::Slot::all().collect()).await;
+            saved.map_err(|error| format!("ERR {error:#}"))?;
+        }
+        changes::flush_data(node).await;
+        Ok(())
+    }
+
+    async fn release(&self, released: ReleasedGroup) {
+        if self.node.role.load().is_master() {
+            self.drain_and_release_lease().await;
+        }
+        self.node.apply_regions(&SharedState::default()).await;
+        release::become_unmanaged(&self.node, self.me.node, released).await;
+    }
+
+    /// Stops executing data commands, sends pending replies and gives up the lease. Clients are
+    /// paused rather than refused: most master changes take a fraction of the maximum pause.
+    async fn drain_and_release_lease(&self) {
+        let node = &self.node;
+        if node.role.load().is_master() {
+            node.cluster.maintenance.begin_handover(&node.pubsub, &node.maintenance_context());
+        }
+        let hold = || node.pause.hold(Paused::Everything, clock::boot_now() + PAUSE_MAX);
+        // Commands waiting on a paused slot must not execute when its move is abandoned.
+        hold();
+        node.cluster.moves.step_down().await;
+        // The pause starts again here. A slow script may have used it up, and clients would then be
+        // refused between the end of the lease and the news of the successor.
+        node.barrier.run(hold).await;
+        // Replies still pending after this are dropped with the lease.
+        node.role.set_draining(true);
+        node.flush_replies().await;
+        let role_word = node.role.load();
+        if role_word.is_master() {
+            node.role.drop_lease();
+            // Keep a lease of a later epoch, which belongs to a subsequent role change.
+            if self.lease.get().is_some_and(|(epoch, _)| epoch == role_word.epoch()) {
+                self.lease.set(None);
+            }
+        }
+        node.role.set_draining(false);
+    }
+}
+
+/// Ends the slow scripts that a handover would wait for. Never returns.
+async fn interrupt_scripts(node: &Node) {
+    loop {
+        tokio::time::sleep(SCRIPT_POLL_INTERVAL).await;
+        node.scripts.ask_to_stop();
+    }
+}
+
+/// Executes orders in FIFO order.
+pub(super) async fn run(
+    data_plane: Rc<DataPlaneControl>,
+    mut orders: mpsc::UnboundedReceiver<Order>,
+    inbox: mpsc::UnboundedSender<Input>,
+) {
+    while let Some(order) = orders.recv().await {
+        tracing::debug!(?order, "executing order");
+        let is_last = matches!(order, Order::Release(_));
+        let event = data_plane.execute(order).await.map(Input::Event);
+        let input = if is_last { Some(Input::Released) } else { event };
+        if input.is_some_and(|input| inbox.send(input).is_err()) {
+            return;
+        }
+    }
+}
+
+/// Returns the topology with this node's desired registration, even if that is not committed yet.
+pub(super) fn with_myself(topology: Arc<Topology>, myself: &Registration) -> Arc<Topology> {
+    let me = myself.member;
+    let known = topology.nodes.get(&me.node);
+    let record = myself.to_node(known);
+    if known.is_some_and(|known| known.member() != me || *known == record) {
+        return topology;
+    }
+    let mut topology = Arc::unwrap_or_clone(topology);
+    topology.nodes.insert(me.node, record);
+    Arc::new(topology)
+}

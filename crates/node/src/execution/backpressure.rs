@@ -1,0 +1,131 @@
+//! Delays writers that allocate faster than eviction, indexing or defragmentation can follow.
+//!
+//! A writer waits between batches, after its replies are sent, so it holds no lock or buffer.
+//! Readers are never delayed.
+
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use crate::execution::conn::Conn;
+use crate::execution::context::ExecutionContext;
+use crate::execution::eviction::{self, MemoryStatus, RETRY_DELAY};
+use crate::execution::worker::Worker;
+use crate::node::Node;
+
+/// Writers wait for eviction when memory is this fraction above its target.
+const SLACK_DIVISOR: u64 = 64;
+/// Bytes that a connection may send between waits for background threads.
+const BYTES_PER_WAIT: u64 = 8 << 10;
+/// Maximum delay per batch.
+const WAIT_MAX: Duration = Duration::from_millis(500);
+/// Maximum delay for defragmentation, whose pass can take minutes.
+const DEFRAG_WAIT_MAX: Duration = Duration::from_millis(100);
+
+/// A connection's backpressure state.
+#[derive(Debug, Default)]
+pub struct Throttle {
+    /// Whether to call [`wait`] after the current batch.
+    pub is_due: bool,
+    /// The connection's input bytes at its last wait.
+    bytes_in: u64,
+}
+
+pub(super) fn is_above_target(node: &Node, maxmemory: u64) -> bool {
+    let target = node.memory_target(maxmemory);
+    node.memory_counted() > target + target / SLACK_DIVISOR
+}
+
+impl ExecutionContext<'_> {
+    /// Enforces `maxmemory` before a command, with no slot locked. Returns whether commands that
+    /// allocate may run.
+    #[inline]
+    pub(crate) fn make_room(&mut self, allocates: bool) -> bool {
+        let node = self.node;
+        let maxmemory = self.admission.live.maxmemory;
+        if allocates
+            && (node.search.throttles_writers(maxmemory)
+                || node.housekeeping.defrag.throttles_writers())
+        {
+            self.conn.throttle.is_due = true;
+        }
+        node.memory_counted() <= maxmemory || self.evict(allocates)
+    }
+
+    /// Whether memory is above the limit. Evicts nothing.
+    pub(crate) fn is_above_maxmemory(&self) -> bool {
+        self.admission.limits_memory && self.node.memory_counted() > self.admission.live.maxmemory
+    }
+
+    /// Whether memory is above the limit, but there are keys to evict.
+    pub(crate) fn could_evict(&self) -> bool {
+        let node = self.node;
+        let live = &self.admission.live;
+        node.memory_counted() > live.maxmemory
+            && live.eviction_policy.is_some_and(|policy| policy.has_candidates(node.keyspace))
+    }
+
+    #[cold]
+    fn evict(&mut self, allocates: bool) -> bool {
+        let node = self.node;
+        let live = &self.admission.live;
+        // The background task takes turns with clients, but a pipeline would run a slice per command.
+        if !allocates
+            && (node.memory.is_evicting.load(Ordering::Relaxed)
+                || eviction::may_be_spike(node, live.maxmemory))
+        {
+            return true;
+        }
+        self.append_staged();
+        let mut status = eviction::enforce_maxmemory(self.worker, live);
+        // One batch of commands such as `SETRANGE` can allocate many times the limit.
+        while allocates
+            && self.conn.throttle.is_due
+            && status == MemoryStatus::Evicting
+            && eviction::is_far_above_target(node, live)
+        {
+            status = eviction::enforce_maxmemory(self.worker, live);
+        }
+        if allocates && matches!(status, MemoryStatus::Evicting | MemoryStatus::Waiting) {
+            self.conn.throttle.is_due |= is_above_target(node, live.maxmemory);
+        }
+        if self.conn.receives_pushes && self.conn.pending_effects.is_none() {
+            // Eviction messages precede the reply of the command that triggered them.
+            self.deliver_messages();
+        }
+        status != MemoryStatus::Full
+    }
+}
+
+/// Evicts, or waits for background threads, until the connection may write again.
+pub async fn wait(worker: &Worker, conn: &mut Conn) {
+    let node = &worker.node;
+    let started_at = Instant::now();
+    let bytes_in = conn.client.bytes_in.get();
+    let may_sleep = bytes_in - conn.throttle.bytes_in >= BYTES_PER_WAIT;
+    let mut has_waited = false;
+    conn.throttle.is_due = false;
+    while eviction::is_enforced(node) && started_at.elapsed() < WAIT_MAX {
+        let status = eviction::evict_slice(worker);
+        let maxmemory = node.live.load().maxmemory;
+        let is_above = is_above_target(node, maxmemory);
+        let is_behind = is_above && status == MemoryStatus::Waiting
+            || node.search.throttles_writers(maxmemory)
+            || node.housekeeping.defrag.throttles_writers()
+                && started_at.elapsed() < DEFRAG_WAIT_MAX;
+        if is_above && status == MemoryStatus::Evicting {
+            worker.yield_slice().await;
+        } else if is_behind && may_sleep {
+            conn.throttle.bytes_in = bytes_in;
+            node.search.wake();
+            tokio::time::sleep(RETRY_DELAY).await;
+        } else {
+            break;
+        }
+        has_waited = true;
+    }
+    if has_waited {
+        node.stats.shared.throttled_writes.fetch_add(1, Ordering::Relaxed);
+        let waited_ms = started_at.elapsed().as_millis() as u64;
+        node.observe.record_latency(&node.live.load().settings, "memory-pressure", waited_ms);
+    }
+}

@@ -1,0 +1,101 @@
+//! What a command runs with, and how an attempt to run it ends.
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+use slotward_commands::Effects;
+use slotward_keyspace::Loan;
+use slotward_node_base::platform::clock::Ticks;
+use slotward_resp::Reply;
+use slotward_types::Slot;
+
+use crate::execution::admission::Admission;
+use crate::execution::conn::Conn;
+use crate::execution::script;
+use crate::execution::worker::Worker;
+use crate::node::Node;
+
+/// The context in which a command executes.
+pub struct ExecutionContext<'t> {
+    /// The node.
+    pub node: &'t Arc<Node>,
+    /// The worker.
+    pub worker: &'t Rc<Worker>,
+    /// The connection.
+    pub conn: &'t mut Conn,
+    /// The batch's admission state.
+    pub admission: &'t Admission,
+    /// The reply buffer.
+    pub reply: &'t mut Reply,
+    /// The command's effects.
+    pub effects: &'t mut Effects,
+    /// When the last command ended.
+    pub(crate) last_tick: &'t mut Ticks,
+}
+
+/// The result of attempting a command.
+#[derive(Debug)]
+pub enum Flow {
+    /// Completed or rejected.
+    Next,
+    /// The command must wait first.
+    Wait(Wait),
+    /// The admission state must be read again, or the client was killed. Nothing was executed.
+    /// Also returned for a command that must be forwarded after all.
+    Outdated,
+}
+
+impl Flow {
+    /// Whether the command has its reply. If not, it must be admitted again.
+    pub fn is_done(self) -> bool {
+        matches!(self, Flow::Next)
+    }
+}
+
+/// The reason a command is parked.
+#[derive(Debug)]
+pub enum Wait {
+    /// The command's slot is locked.
+    Slot(Slot),
+    /// One of the command's several slots is locked.
+    Slots,
+    /// An async or exclusive node command.
+    Node,
+    /// `EXEC` must run the queued commands of a transaction.
+    Exec,
+    /// A pause is in effect. The flag is set if the command may write.
+    Pause(bool),
+    /// The command might delay a pending barrier action.
+    Barrier,
+    /// The command would have to copy a large value that a snapshot still needs.
+    Snapshot(Loan),
+    /// The command needs offloaded values.
+    Load,
+    /// The command would allocate while offloading is behind.
+    Room,
+    /// The command's handler needs additional slots.
+    MoreSlots,
+    /// A precondition of a script.
+    Script(script::ParkReason),
+    /// A module's command must take its locks.
+    Module,
+    /// The proxy client's earlier commands must be forwarded first.
+    Forward,
+    /// A proxy client's command needs the keys of all shards.
+    ClusterKeys,
+}
+
+impl ExecutionContext<'_> {
+    /// The same context with another reply buffer.
+    pub(super) fn with_reply<'r>(&'r mut self, reply: &'r mut Reply) -> ExecutionContext<'r> {
+        ExecutionContext {
+            node: self.node,
+            worker: self.worker,
+            conn: self.conn,
+            admission: self.admission,
+            reply,
+            effects: self.effects,
+            last_tick: self.last_tick,
+        }
+    }
+}

@@ -1,0 +1,213 @@
+//! Takes a command from each origin through the checks, on a node without threads or sockets.
+
+use std::rc::Rc;
+use std::sync::Arc;
+use std::task::Waker;
+
+use slotward_commands::{CommandLookup, Effects, EventClass};
+use slotward_keyspace::Locked;
+use slotward_modules::CallOptions;
+use slotward_node_base::platform::clock::Ticks;
+use slotward_node_base::services::clients::Client;
+use slotward_node_base::services::pause::{Paused, UNTIL_RELEASED};
+use slotward_resp::{OwnedArgs, Reply};
+use slotward_types::slot_of;
+
+use super::{Check, ModuleCaller, Origin, Request, ScriptCaller, Stop};
+use crate::execution::admission::Admission;
+use crate::execution::conn::Conn;
+use crate::execution::context::{ExecutionContext, Wait};
+use crate::execution::transaction::Transaction;
+use crate::execution::worker::Worker;
+use crate::node::{Node, testing};
+
+/// A state in which one check fails for a write.
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum Condition {
+    WrongArity,
+    NotLoggedIn,
+    BusyScript,
+    NoReplicas,
+    OutOfMemory,
+    Pause,
+    Killed,
+    SlotNotServed,
+}
+
+const CONDITIONS: [(Condition, Check); 8] = [
+    (Condition::WrongArity, Check::Arity),
+    (Condition::NotLoggedIn, Check::Permissions),
+    (Condition::BusyScript, Check::Busy),
+    (Condition::NoReplicas, Check::Role),
+    (Condition::OutOfMemory, Check::Memory),
+    (Condition::Pause, Check::Pause),
+    (Condition::Killed, Check::Current),
+    (Condition::SlotNotServed, Check::Routing),
+];
+
+const MODULE: ModuleCaller =
+    ModuleCaller { name: "module.read", is_admitted_write: false, is_read_only: false };
+const SCRIPT: ScriptCaller =
+    ScriptCaller { is_read_only: false, has_written: false, is_out_of_memory: true };
+
+/// Each origin, and an `x` for each of the [`CONDITIONS`] that must stop its write. This repeats the
+/// table on purpose: a change there must be made twice.
+fn expectations(transaction: &Transaction) -> Vec<(&'static str, Origin<'_>, &'static str)> {
+    let options = CallOptions { checks_acl: true, checks_memory: true, ..CallOptions::default() };
+    vec![
+        ("Client", Origin::Client, "xxxxxxxx"),
+        ("Resumed", Origin::Resumed, ".x.x.xxx"),
+        ("Unblocked", Origin::Unblocked, ".x.x...."),
+        ("Forwarded", Origin::Forwarded, ".x...x.."),
+        ("Enqueue", Origin::Enqueue, "xxxxx..x"),
+        ("Exec", Origin::Exec, "....xx.."),
+        ("Transaction", Origin::Transaction(transaction), "...x.xxx"),
+        ("Queued", Origin::Queued, ".x......"),
+        ("Eval", Origin::Eval, "xxx....."),
+        ("ScriptStart", Origin::ScriptStart { was_parked: false }, "...xxxxx"),
+        ("QueuedScript", Origin::QueuedScript, "...xx..."),
+        ("Script", Origin::Script(SCRIPT), "xx.xx..."),
+        ("Module", Origin::Module(MODULE, options), "xx.xxx.."),
+        ("ModuleKey", Origin::ModuleKey(MODULE), "...x.x.."),
+    ]
+}
+
+fn node_in(condition: Option<Condition>) -> Arc<Node> {
+    let setting = match condition {
+        Some(Condition::NotLoggedIn) => Some(("requirepass", "secret")),
+        Some(Condition::NoReplicas) => Some(("min-replicas-to-write", "1")),
+        Some(Condition::OutOfMemory) => Some(("maxmemory", "1")),
+        Some(Condition::SlotNotServed) => Some(("cluster-enabled", "yes")),
+        _ => None,
+    };
+    let node = testing::node(setting.as_slice());
+    node.persistence.loading.end();
+    node.measure_memory();
+    if condition == Some(Condition::Pause) {
+        node.pause.begin(Paused::Writes, UNTIL_RELEASED);
+    }
+    node
+}
+
+/// Takes the command through both steps. Returns the check that has stopped it.
+fn failed_check(
+    worker: &Rc<Worker>,
+    condition: Option<Condition>,
+    origin: Origin<'_>,
+    words: &[&str],
+) -> Option<Check> {
+    let node = &worker.node;
+    let args: OwnedArgs = words.iter().map(|word| word.as_bytes()).collect();
+    let CommandLookup::Command(id) = node.commands.find(args.as_args()) else {
+        panic!("unknown command")
+    };
+    let slots = [slot_of(b"key")];
+    let request = Request { slots: &slots, ..Request::new(node, id, args.as_args()) };
+    let account = node.acl.implicit_account();
+    let mut conn = Conn::new(Client::for_master(), account, Waker::noop().clone());
+    conn.last_command = id.0;
+    let mut admission = Admission::new(node);
+    match condition {
+        Some(Condition::BusyScript) => admission.busy_error = Some("BUSY"),
+        Some(Condition::Killed) => conn.client.kill(),
+        _ => {}
+    }
+    let mut context = ExecutionContext {
+        node,
+        worker,
+        conn: &mut conn,
+        admission: &admission,
+        reply: &mut Reply::default(),
+        effects: &mut Effects::new(EventClass::NONE),
+        last_tick: &mut Ticks::now(),
+    };
+    let _barrier_guard = worker.participant.enter();
+    let verdict = context.admit(origin, &request).and_then(|admitted| {
+        let mut locked = Locked::from(node.keyspace.try_lock(slots[0]).unwrap());
+        context.check_locked(admitted, &mut locked)
+    });
+    match verdict.err()? {
+        Stop::Reject(Check::Redirect, _) => Some(Check::Routing),
+        Stop::Reject(check, _) => Some(check),
+        Stop::Wait(Wait::Pause(_)) => Some(Check::Pause),
+        Stop::Wait(wait) => panic!("unexpected {wait:?}"),
+        Stop::Readmit => Some(Check::Current),
+    }
+}
+
+const SET: &[&str] = &["SET", "key", "value"];
+const GET: &[&str] = &["GET", "key"];
+
+#[test]
+fn each_origin_is_stopped_by_exactly_its_checks() {
+    let transaction = Transaction::default();
+    for (column, (condition, check)) in CONDITIONS.into_iter().enumerate() {
+        let worker = Worker::new(&node_in(Some(condition)), 0);
+        let words = if condition == Condition::WrongArity { &SET[..2] } else { SET };
+        for (name, origin, row) in expectations(&transaction) {
+            let expected = (row.as_bytes()[column] == b'x').then_some(check);
+            let found = failed_check(&worker, Some(condition), origin, words);
+            assert_eq!(found, expected, "{name} with {condition:?}");
+        }
+    }
+}
+
+#[test]
+fn a_healthy_node_admits_a_write_from_each_origin() {
+    let worker = Worker::new(&node_in(None), 0);
+    for (name, origin, _) in expectations(&Transaction::default()) {
+        assert_eq!(failed_check(&worker, None, origin, SET), None, "{name}");
+    }
+}
+
+#[test]
+fn reads_pass_the_checks_that_stop_writes() {
+    for condition in [Condition::NoReplicas, Condition::OutOfMemory, Condition::Pause] {
+        let worker = Worker::new(&node_in(Some(condition)), 0);
+        for (name, origin, _) in expectations(&Transaction::default()) {
+            let found = failed_check(&worker, Some(condition), origin, GET);
+            assert_eq!(found, None, "{name} with {condition:?}");
+        }
+    }
+}
+
+#[test]
+fn a_script_or_module_that_may_have_written_is_not_stopped_halfway() {
+    let script = Origin::Script(ScriptCaller { has_written: true, ..SCRIPT });
+    let module = Origin::ModuleKey(ModuleCaller { is_admitted_write: true, ..MODULE });
+    for condition in [Condition::NoReplicas, Condition::OutOfMemory, Condition::Pause] {
+        let worker = Worker::new(&node_in(Some(condition)), 0);
+        for origin in [script, module] {
+            assert_eq!(failed_check(&worker, Some(condition), origin, SET), None, "{condition:?}");
+        }
+    }
+}
+
+#[test]
+fn a_read_only_script_cannot_write_directly_or_through_a_module() {
+    let worker = Worker::new(&node_in(None), 0);
+    let script = Origin::Script(ScriptCaller { is_read_only: true, ..SCRIPT });
+    let module = Origin::ModuleKey(ModuleCaller { is_read_only: true, ..MODULE });
+    for origin in [script, module] {
+        assert_eq!(failed_check(&worker, None, origin, SET), Some(Check::Role));
+        assert_eq!(failed_check(&worker, None, origin, GET), None);
+    }
+}
+
+/// [`Stop::into_nested_error`] relies on this.
+#[test]
+fn nested_origins_take_no_check_that_waits() {
+    let waits = [
+        Check::Barrier,
+        Check::FreeMemory,
+        Check::Current,
+        Check::LargeKeys,
+        Check::Snapshot,
+        Check::Values,
+    ];
+    for (name, origin, _) in expectations(&Transaction::default()) {
+        if ["Queued", "QueuedScript", "Script", "Module", "ModuleKey"].contains(&name) {
+            assert!(!waits.iter().any(|check| origin.runs(*check)), "{name}");
+        }
+    }
+}

@@ -1,0 +1,129 @@
+//! A worker's delivery of messages to its subscribers.
+
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use slotward_node_base::services::client_eviction;
+use slotward_node_base::services::clients::mark;
+use slotward_node_base::services::pubsub::push_queue::Receiver;
+use slotward_node_base::services::pubsub::{Scope, message};
+use slotward_resp::Protocol;
+use slotward_types::slot_of;
+
+use crate::execution::conn::Conn;
+use crate::execution::worker::Worker;
+
+/// Deliveries per time slice, before yielding so that connections can write.
+const DELIVERIES_PER_TURN: usize = 8192;
+
+impl Worker {
+    fn receiver(&self) -> Receiver<'_> {
+        let limit = self.node.live.load().settings.client_output_buffer_limit.pubsub;
+        Receiver {
+            index: self.index,
+            push_queue: &self.push_queue,
+            local: &self.subscribers,
+            limit,
+        }
+    }
+}
+
+/// Makes about `deliveries_max` deliveries. Returns whether the queue is drained.
+fn deliver_some(worker: &Worker, deliveries_max: usize) -> bool {
+    if !worker.push_queue.has_undelivered(&worker.subscribers) {
+        return true;
+    }
+    let delivered = worker.receiver().deliver_some(deliveries_max);
+    let node = &worker.node;
+    let live = node.live.load();
+    let limit = live.client_memory_max;
+    client_eviction::add_mailbox_bytes(&node.clients, &node.stats, limit, delivered.mailbox_bytes);
+    node.limit_client_buffers(&live);
+    if delivered.slots_changed {
+        unsubscribe_moved_slots(worker);
+    }
+    delivered.is_drained
+}
+
+/// Delivers everything queued so far, so that a connection sees all messages published before this
+/// call.
+pub(crate) fn deliver_pending(worker: &Worker) {
+    deliver_some(worker, usize::MAX);
+}
+
+/// The worker's delivery loop.
+pub async fn run(worker: Rc<Worker>) {
+    loop {
+        worker.push_queue.enqueued().await;
+        while !deliver_some(&worker, DELIVERIES_PER_TURN) {
+            tokio::task::yield_now().await;
+        }
+    }
+}
+
+/// Unsubscribes clients from shard channels whose slots have moved away, and notifies them.
+fn unsubscribe_moved_slots(worker: &Worker) {
+    let node = &worker.node;
+    let moved_channels: Vec<Arc<[u8]>> = {
+        let local = worker.subscribers.borrow();
+        let names = local.names(Scope::Shard);
+        names.filter(|name| !node.may_read(slot_of(name))).cloned().collect()
+    };
+    let receiver = worker.receiver();
+    for name in moved_channels {
+        node.pubsub.update_subscriptions(&receiver, Scope::Shard, &name, |names, local| {
+            let removed = local.take(Scope::Shard, &name);
+            let by_worker = names.get_mut(&*name).expect("the channel has a local subscriber");
+            let mut is_empty = false;
+            for mailbox in removed.values() {
+                is_empty = by_worker.remove(worker.index);
+                mailbox.remove_subscription(Scope::Shard, &name);
+                let body =
+                    message::shard_channel_moved(&name, mailbox.subscription_count(Scope::Shard));
+                mailbox.put(&body, &receiver.limit);
+            }
+            if is_empty {
+                names.remove(&*name);
+            }
+            node.pubsub.subscriptions.fetch_sub(removed.len(), Ordering::SeqCst);
+        });
+    }
+}
+
+impl Conn {
+    /// Subscribes to a channel or pattern, unless already subscribed.
+    pub fn subscribe(&mut self, worker: &Worker, scope: Scope, name: &[u8]) {
+        if self.mailbox.has_subscribed(scope, name) {
+            return;
+        }
+        let name: Arc<[u8]> = name.into();
+        worker.node.pubsub.subscribe(&worker.receiver(), scope, &name, &self.mailbox);
+        self.mailbox.add_subscription(scope, name);
+        self.receives_pushes = true;
+    }
+
+    /// Ends a subscription, if there is one.
+    pub fn unsubscribe(&mut self, worker: &Worker, scope: Scope, name: &[u8]) {
+        if self.mailbox.has_subscribed(scope, name) {
+            worker.node.pubsub.unsubscribe(&worker.receiver(), scope, name, self.client.id);
+            self.mailbox.remove_subscription(scope, name);
+        }
+    }
+
+    /// Ends all subscriptions.
+    pub fn unsubscribe_all(&mut self, worker: &Worker) {
+        for scope in Scope::ALL {
+            for name in self.mailbox.names(scope) {
+                self.unsubscribe(worker, scope, &name);
+            }
+        }
+    }
+
+    /// Whether only subscription commands are allowed: a RESP2 client cannot distinguish other
+    /// replies from messages.
+    #[cold]
+    pub fn is_in_subscriber_mode(&self) -> bool {
+        self.protocol == Protocol::Resp2 && self.client.has_flag(mark::SUBSCRIBED)
+    }
+}

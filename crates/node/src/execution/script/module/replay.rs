@@ -1,0 +1,89 @@
+//! Runs a module's commands from a replication stream or an AOF.
+
+use std::rc::Rc;
+use std::task::Waker;
+
+use slotward_commands::{CmdError, CommandId, Effects};
+use slotward_keyspace::{DbIndex, Locked};
+use slotward_node_base::platform::clock::Ticks;
+use slotward_node_base::services::clients::Client;
+use slotward_resp::{Args, Reply};
+use slotward_types::Slot;
+
+use crate::execution::admission::Admission;
+use crate::execution::call::CommandResult;
+use crate::execution::conn::Conn;
+use crate::execution::context::ExecutionContext;
+use crate::execution::pending_effects::PendingEffects;
+use crate::execution::script::host::{CallError, ScriptHost, ScriptLocks, ScriptWait, Session};
+use crate::execution::worker::Worker;
+
+/// The state that an applier keeps for modules.
+pub(crate) struct ModuleReplay {
+    conn: Conn,
+    admission: Admission,
+    session: Session,
+}
+
+impl ModuleReplay {
+    pub(crate) fn new(worker: &Worker) -> ModuleReplay {
+        let account = Some(worker.node.acl.superuser());
+        ModuleReplay {
+            conn: Conn::new(Client::for_master(), account, Waker::noop().clone()),
+            admission: Admission::for_replay(&worker.node),
+            session: Session::new(ScriptLocks::none(), Ticks::now()),
+        }
+    }
+
+    /// Runs a command. If `effects` then needs more slots, the command is suspended: lock them, and
+    /// call again. That happens only if it [needs the multi-slot lock](super::needs_exclusive).
+    pub(crate) fn run(
+        &mut self,
+        worker: &Rc<Worker>,
+        id: CommandId,
+        db: DbIndex,
+        argv: Args<'_>,
+        locked: &mut Locked<'static>,
+        effects: &mut Effects,
+    ) -> CommandResult {
+        self.conn.db = db;
+        // The log already has the command, so its effects are collected and dropped.
+        self.conn.pending_effects.get_or_insert_with(PendingEffects::default);
+        effects.set_event_mask(self.admission.live.data.notify);
+        let mut context = ExecutionContext {
+            node: &worker.node,
+            worker,
+            conn: &mut self.conn,
+            admission: &self.admission,
+            reply: &mut Reply::default(),
+            effects,
+            last_tick: &mut Ticks::now(),
+        };
+        let session = &mut self.session;
+        session.caller_is_exclusive =
+            super::needs_exclusive(&worker.node, !context.keys_of(id, argv).is_empty());
+        let mut reply = Reply::default();
+        std::mem::swap(locked, &mut session.locks.locked);
+        let outcome =
+            ScriptHost { context: &mut context, session }.run_module(id, argv, &mut reply);
+        std::mem::swap(locked, &mut session.locks.locked);
+        effects.clear();
+        match session.waiting_for.take() {
+            Some(ScriptWait::Slot(slot)) => effects.need_slot(slot),
+            Some(_) => Slot::all().for_each(|slot| effects.need_slot(slot)),
+            None => self.conn.pending_effects = None,
+        }
+        if let Err(CallError::Refused(text)) = outcome {
+            return Err(CmdError::Other(text));
+        }
+        // A module may ask for replication and then reply with an error, so this is no divergence.
+        if let Some(text) = reply.as_bytes().strip_prefix(b"-") {
+            tracing::warn!(
+                "the command '{}' in the log failed: {}",
+                worker.node.commands.registry().full_name(id),
+                String::from_utf8_lossy(text).trim_end()
+            );
+        }
+        Ok(())
+    }
+}

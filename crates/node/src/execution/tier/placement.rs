@@ -1,0 +1,95 @@
+//! Values that a worker moves itself, because the thread that offloads would not.
+
+use std::sync::atomic::Ordering;
+
+use slotward_commands::Flags;
+use slotward_keyspace::{DbIndex, Locked};
+use slotward_node_base::services::tier::{PinnedKey, Tier};
+use slotward_tier::AppendError;
+
+use super::lookup;
+use crate::execution::context::ExecutionContext;
+use crate::execution::pipeline::Request;
+
+/// A writer offloads a value of at most this multiple of its request. Each small change of a large
+/// value would otherwise write all of it.
+const VALUE_PER_REQUEST_MAX: usize = 4;
+
+impl ExecutionContext<'_> {
+    /// Keeps the values of these keys in memory for a blocked command. Another client's write will
+    /// run it, and cannot wait for the disk halfway.
+    pub(crate) fn pin_keys<'k>(
+        &self,
+        keys: impl Iterator<Item = &'k [u8]>,
+        locked: &mut Locked<'static>,
+    ) -> Vec<PinnedKey> {
+        let Some(tier) = self.node.tier() else { return Vec::new() };
+        let admission = self.admission;
+        let mut db = lookup::view(self.node, &admission.live, locked, self.conn.db, admission.now);
+        let pin = |name| {
+            // The command has just run, so its values are prefetched.
+            db.load(&db.key(name));
+            tier.pins.pin(name)
+        };
+        keys.map(pin).collect()
+    }
+
+    /// Offloads the keys of a command that has just run, if that is its job. Sampling takes too long
+    /// to find a few new values among many keys that cannot be offloaded.
+    #[inline]
+    pub(crate) fn place_values(&self, request: &Request<'_>, locked: &mut Locked<'static>) {
+        if let Some(tier) = self.node.tier() {
+            self.offload_after(tier, request, locked);
+        }
+    }
+
+    fn offload_after(&self, tier: &Tier, request: &Request<'_>, locked: &mut Locked<'static>) {
+        let node = self.node;
+        let settings = &self.admission.live.settings;
+        let bytes_max = if settings.tier_offload_all {
+            usize::MAX
+        } else if tier.is_exhausted.load(Ordering::Relaxed)
+            && request.flags.contains(Flags::DENYOOM)
+            && request.argv.bytes_total() as u64 >= settings.tier_value_min
+        {
+            request.argv.bytes_total() * VALUE_PER_REQUEST_MAX
+        } else {
+            return;
+        };
+        // A module may hold a pointer into a string until its own command ends.
+        if self.conn.pending_effects.is_some() && !slotward_modules::loaded().is_empty() {
+            return;
+        }
+        let mut indexes = Vec::new();
+        if node.commands.registry().key_indexes(request.id, request.argv, &mut indexes).is_ok() {
+            for index in indexes {
+                // The offloading thread tries again.
+                let _result =
+                    self.offload_key(self.conn.db, &request.argv[index], bytes_max, locked);
+            }
+        }
+    }
+
+    /// Offloads a key of up to `bytes_max`, if its slot is locked and it is eligible.
+    ///
+    /// # Errors
+    /// If the tier has no room for it.
+    pub(crate) fn offload_key(
+        &self,
+        db: DbIndex,
+        name: &[u8],
+        bytes_max: usize,
+        locked: &mut Locked<'static>,
+    ) -> Result<(), AppendError> {
+        let node = self.node;
+        let mut view = lookup::view(node, &self.admission.live, locked, db, self.admission.now);
+        let key = view.key(name);
+        if view.holds(key.slot)
+            && view.stored_bytes(&key) <= bytes_max
+            && view.kind(&key).is_some_and(|kind| !node.must_stay_in_memory(db, name, kind))
+        {
+            view.offload(&key)?;
+        }
+        Ok(())
+    }
+}

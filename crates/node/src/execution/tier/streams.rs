@@ -1,0 +1,69 @@
+//! Waits for the tier on behalf of a stream of commands: from a master, the AOF, a slot move or
+//! another region.
+
+use slotward_commands::CommandId;
+use slotward_keyspace::{DbIndex, loaded_bytes};
+use slotward_node_base::services::tier::{Tier, TierStatus};
+use slotward_resp::Args;
+use slotward_tier::Prefetch;
+
+use super::lookup::{hold, locate, needed_keys};
+use crate::execution::eviction::RETRY_DELAY;
+use crate::execution::worker::Worker;
+use crate::node::Node;
+
+/// A command of a stream, with its database.
+pub(crate) type StreamCommand<'a> = (CommandId, DbIndex, Args<'a>);
+
+/// No further unit is read ahead once the values have this size.
+const READ_AHEAD_BYTES: usize = 3 << 20;
+
+/// The values of a stream's next units. Keep it until they have run.
+#[derive(Default)]
+pub(crate) struct Prepared {
+    /// The number of units at the end that it does not cover. It covers at least one.
+    pub(crate) units_left: usize,
+    _values: Vec<Prefetch>,
+}
+
+/// Waits for room in memory, and reads the values of the first of these units. The caller holds no
+/// slot. Cancel safe.
+pub(crate) async fn prepare_to_apply<'a>(
+    worker: &Worker,
+    tier: &Tier,
+    mut units: impl ExactSizeIterator<Item = impl Iterator<Item = StreamCommand<'a>>>,
+) -> Prepared {
+    let node = &worker.node;
+    while must_wait(node) {
+        tier.wakeup.notify();
+        tokio::time::sleep(RETRY_DELAY).await;
+    }
+    let mut locations = Vec::new();
+    let mut bytes = 0;
+    while bytes < READ_AHEAD_BYTES
+        && let Some(commands) = units.next()
+    {
+        for (id, db, argv) in commands {
+            for key in needed_keys(node, id, argv) {
+                if let Some(location) = locate(worker, db, key).await {
+                    bytes += loaded_bytes(&location);
+                    locations.push(location);
+                }
+            }
+        }
+    }
+    let values = match hold(&locations) {
+        Some(values) => values,
+        None => tier.prefetch(&locations).await,
+    };
+    Prepared { units_left: units.len(), _values: values }
+}
+
+/// A link must be able to finish what it has received, because a role change waits for that. Beside a
+/// stalled tier, it stops receiving instead.
+fn must_wait(node: &Node) -> bool {
+    let is_behind = node.is_above_limit_with_tier(TierStatus::Working)
+        || node.is_above_limit_with_tier(TierStatus::Stalled)
+            && node.persistence.loading.is_active();
+    is_behind && !node.process.shutdown.is_stopping()
+}

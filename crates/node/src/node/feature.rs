@@ -1,0 +1,54 @@
+//! How a feature above this crate joins the node. None of this is on the path of a data command.
+
+use std::future::{Future, ready};
+use std::pin::Pin;
+use std::sync::Arc;
+
+use slotward_node_base::services::pubsub::Scope;
+
+use crate::execution::call::{CommandResult, NodeCall, NodeCommand};
+use crate::node::Node;
+
+/// A future that stays on its worker.
+pub type LocalFuture<'a, T> = Pin<Box<dyn Future<Output = T> + 'a>>;
+
+/// A part of the product with its own commands and tasks, such as search or regions. Each method
+/// does nothing by default.
+pub trait Feature: Send + Sync {
+    /// The commands to add to the table.
+    fn commands(&self) -> &'static [NodeCommand] {
+        &[]
+    }
+
+    /// The name of a container, and the subcommands to add to it.
+    fn subcommands(&self) -> Option<(&'static str, &'static [NodeCommand])> {
+        None
+    }
+
+    /// Starts the feature's tasks. The data are loaded, and replication has not started.
+    ///
+    /// # Errors
+    /// If the node must not start.
+    fn start(&self, _node: &Arc<Node>) -> anyhow::Result<()> {
+        Ok(())
+    }
+
+    /// Runs once a second on a worker, and delays the node's other timers meanwhile.
+    fn on_timer<'a>(&self, _node: &'a Arc<Node>) -> LocalFuture<'a, ()> {
+        Box::pin(ready(()))
+    }
+
+    /// Appends the feature's lines, if it has any in this section of `INFO`.
+    fn info(&self, _node: &Node, _section: &str, _out: &mut String) {}
+
+    /// Sees a message that a client has published on this node, in its channel's order.
+    fn on_publish(&self, _node: &Node, _scope: Scope, _channel: &[u8], _message: &[u8]) {}
+
+    /// Answers another node's `SLOTWARD ASK`, if the feature knows the kind of query.
+    fn answer<'a>(&self, _call: &'a mut NodeCall<'_>) -> LocalFuture<'a, Option<CommandResult>> {
+        Box::pin(ready(None))
+    }
+
+    /// Completes the feature's files. The workers have stopped, and the AOF is complete.
+    fn stop(&self, _node: &Node) {}
+}

@@ -1,0 +1,241 @@
+//! Keeps the metadata of active-active replication in step with the replication log.
+//!
+//! **Invariant:** a note is logged in one transaction with the commands that it describes, and no
+//! barrier action runs between its effect and its append.
+
+use std::sync::atomic::Ordering;
+
+use slotward_commands::DigestScope;
+use slotward_crdt::{
+    Change, EmptyStore, Error, KeyName, Metadata, NOTE_PREFIX, Note, Snapshot, Store,
+};
+use slotward_keyspace::DbIndex;
+use slotward_node_base::platform::clock;
+use slotward_node_base::services::regions::Mode;
+use slotward_regions::active::Membership;
+use slotward_replication::{Sequence, attachment_command, attachment_unit, attachments};
+use slotward_resp::{Args, OwnedArgs};
+use slotward_topology::SlotRanges;
+use slotward_types::{Epoch, Slot, UnixMillis, slot_of};
+
+use super::Node;
+
+/// Metadata may always use this much beyond `maxmemory`, or this fraction of it.
+const METADATA_BYTES_MIN: u64 = 32 << 20;
+const METADATA_DIVISOR: u64 = 4;
+/// Up to this age, metadata is about to be collected anyway.
+const HEALTHY_STABLE_AGE_MS: i64 = 5000;
+
+/// The encoded notes in some units of a log.
+pub(crate) fn notes_in(units: &[u8]) -> impl Iterator<Item = &[u8]> {
+    attachments(units).filter(|bytes| bytes.starts_with(NOTE_PREFIX))
+}
+
+/// The command that carries a note.
+pub(crate) fn note_command(note: &Note) -> OwnedArgs {
+    attachment_command(&note.encode()).into_iter().collect()
+}
+
+impl Node {
+    /// Whether the node's writes must be recorded for another region.
+    #[inline]
+    pub fn is_active_region(&self) -> bool {
+        self.regions.gate().mode() == Mode::Active
+    }
+
+    /// Applies the notes in units from a master, the AOF or a slot move.
+    ///
+    /// # Errors
+    ///
+    /// If a note is damaged.
+    pub(crate) fn apply_notes(&self, units: &[u8]) -> Result<(), Error> {
+        for note in notes_in(units) {
+            let metadata = self.regions.active.metadata();
+            let was_empty = metadata.is_empty();
+            metadata.apply(&Note::decode(note)?);
+            if metadata.is_empty() != was_empty {
+                self.regions.changed.send_replace(());
+            }
+        }
+        Ok(())
+    }
+
+    /// Adopts the metadata of a snapshot, or drops all. No write may be in progress.
+    pub(crate) fn replace_metadata(&self, loaded: Option<&Metadata>) {
+        match (loaded, self.regions.active.used_metadata()) {
+            (Some(loaded), _) => self.regions.active.metadata().swap(loaded),
+            (None, Some(metadata)) => metadata.apply(&Note::Forget(SlotRanges::full())),
+            (None, None) => return,
+        }
+        self.regions.changed.send_replace(());
+    }
+
+    /// Call inside a barrier action.
+    pub(crate) fn metadata_snapshot(&self, slots: &SlotRanges) -> Snapshot {
+        let metadata = self.regions.active.used_metadata();
+        metadata.map(|metadata| metadata.snapshot(slots)).unwrap_or_default()
+    }
+
+    /// Logs notes that have taken effect on this master, and change no values. Call inside the
+    /// barrier.
+    pub fn append_notes(&self, notes: &[Note]) {
+        if !notes.is_empty() && self.replication.is_propagating() {
+            let encoded: Vec<_> = notes.iter().map(Note::encode).collect();
+            self.replication.append_record(&attachment_unit(&encoded));
+        }
+    }
+
+    /// Applies a note on this master, and logs it. Call inside the barrier.
+    pub fn log_note(&self, note: Note) {
+        self.regions.active.metadata().apply(&note);
+        self.append_notes(&[note]);
+    }
+
+    /// Logs commands that have run, and their encoded notes. The slots must be locked.
+    pub fn append_with_notes(
+        &self,
+        slot: Option<Slot>,
+        commands: &[(DbIndex, Args<'_>)],
+        notes: &[impl AsRef<[u8]>],
+    ) {
+        self.replication.append_timestamp(clock::unix_now());
+        let Some(&(db, _)) = commands.last() else {
+            return self.replication.append_record(&attachment_unit(notes));
+        };
+        let notes =
+            notes.iter().map(|note| OwnedArgs::from_iter(attachment_command(note.as_ref())));
+        let notes: Vec<OwnedArgs> = notes.collect();
+        let all = commands.iter().copied().chain(notes.iter().map(|note| (db, note.as_args())));
+        self.replication.append(slot, &all.collect::<Vec<_>>());
+    }
+
+    /// Records changes to a locked slot of an active region. Returns the notes to log with them.
+    pub(crate) fn record_changes<'a>(
+        &self,
+        slot: Slot,
+        store: &dyn Store,
+        changes: impl Iterator<Item = (&'a KeyName, &'a Change)> + Clone,
+        now: UnixMillis,
+    ) -> Vec<Note> {
+        let active = &self.regions.active;
+        let now = active.timestamp(now);
+        let write = || active.metadata().write(slot, store, changes.clone(), now);
+        write().unwrap_or_else(|| {
+            // The first heartbeat has not opened the slot yet.
+            let Some(membership) = active.membership() else { return Vec::new() };
+            let open = Note::Open(SlotRanges::from_iter([slot]), membership.identity(), now);
+            active.metadata().apply(&open);
+            [open].into_iter().chain(write().into_iter().flatten()).collect()
+        })
+    }
+
+    /// Records removals that no data command has made. Returns the commands to log with them.
+    pub fn record_removal(&self, db: DbIndex, key: &[u8], changes: &[Change]) -> Vec<OwnedArgs> {
+        if !self.is_active_region() {
+            return Vec::new();
+        }
+        let name = KeyName { db: db.0, name: key.to_vec() };
+        let changes = changes.iter().map(|change| (&name, change));
+        let notes = self.record_changes(slot_of(key), &EmptyStore, changes, clock::unix_now());
+        notes.iter().map(note_command).collect()
+    }
+
+    /// Adds the command of an expiry or eviction to `out`.
+    pub(crate) fn push_removal(
+        &self,
+        db: DbIndex,
+        slot: Slot,
+        command: Args<'_>,
+        changes: impl FnOnce() -> Vec<Change>,
+        out: &mut Sequence,
+    ) {
+        if !self.is_active_region() {
+            return out.push(db.0, slot, command);
+        }
+        let notes = self.record_removal(db, &command[1], &changes());
+        out.push_transaction(
+            db.0,
+            slot,
+            [command].into_iter().chain(notes.iter().map(OwnedArgs::as_args)),
+        );
+    }
+
+    /// Drops what is left from an earlier group. Call on a master, inside a barrier action.
+    pub fn forget_other_groups(&self) {
+        let active = &self.regions.active;
+        let Some(metadata) = active.used_metadata() else { return };
+        let own = active.membership().as_deref().map(Membership::identity);
+        let is_foreign =
+            |slot: &Slot| metadata.clock(*slot).is_some_and(|it| Some(it.identity) != own);
+        let foreign: SlotRanges = Slot::all().filter(is_foreign).collect();
+        if !foreign.is_empty() {
+            self.log_note(Note::Forget(foreign));
+        }
+    }
+
+    /// Rule 12. Call inside a barrier action, before a new master writes.
+    pub(crate) fn resume_metadata(&self, epoch: Epoch) {
+        let active = &self.regions.active;
+        if active.membership().is_some() {
+            self.forget_other_groups();
+        }
+        // Asking is harmless with one other region. With more, a lost one would hold up the rest.
+        if active.counted().len() <= 2 || !self.was_promoted_in_sync(epoch) {
+            self.log_note(Note::Resume(SlotRanges::full(), active.timestamp(clock::unix_now())));
+        }
+    }
+
+    /// Whether this master has all that its predecessors have sent (rule 1). Any other promotion
+    /// leaves it alone in the in-sync set.
+    fn was_promoted_in_sync(&self, epoch: Epoch) -> bool {
+        let map = self.cluster.slot_map.load();
+        let shard = map.me().and_then(|me| map.topology().shard_of(me));
+        shard.is_some_and(|shard| shard.epoch == epoch && shard.in_sync.members.len() > 1)
+    }
+
+    /// What digests cover on this node.
+    pub fn digest_scope(&self) -> DigestScope {
+        if self.regions.active.used_metadata().is_some() {
+            DigestScope::Merged
+        } else {
+            DigestScope::Exact
+        }
+    }
+
+    /// The time up to which keys are deleted in the background (rule 11).
+    pub(crate) fn expiry_time(&self) -> UnixMillis {
+        let now = clock::unix_now();
+        if !self.is_active_region() {
+            return now;
+        }
+        now.min(UnixMillis(self.regions.active.expiry_horizon.load(Ordering::Relaxed)))
+    }
+
+    /// Whether a node above `maxmemory` deletes expired keys without waiting for the other region.
+    /// A cache would otherwise evict live keys for them, and a stopped slot would wait for
+    /// heartbeats that it cannot receive until they are gone.
+    pub(crate) fn expires_early_for_memory(&self, may_evict: bool) -> bool {
+        !self.is_active_region() || may_evict || self.regions.active.status.lock().stopped > 0
+    }
+
+    /// Whether [`Node::expiry_time`] holds for this slot, which may have arrived just now.
+    pub(crate) fn may_expire_in(&self, slot: Slot, time: UnixMillis) -> bool {
+        let clock = || self.regions.active.metadata().clock(slot);
+        !self.is_active_region()
+            || clock().is_some_and(|it| {
+                it.is_confirmed() && it.expiry_horizon(&self.regions.active.counted()) >= time
+            })
+    }
+
+    /// Whether writes must be refused because metadata piles up. Evicting would not help, since
+    /// each eviction leaves a tombstone.
+    pub(crate) fn has_too_much_metadata(&self, maxmemory: u64) -> bool {
+        let active = &self.regions.active;
+        let bytes = active.metadata_bytes();
+        maxmemory > 0
+            && bytes > METADATA_BYTES_MIN.max(maxmemory / METADATA_DIVISOR)
+            && self.memory_counted() + bytes > maxmemory
+            && clock::unix_now().0 - active.stable_at.load(Ordering::Relaxed)
+                > HEALTHY_STABLE_AGE_MS
+    }
+}

@@ -1,0 +1,166 @@
+//! How a node's memory and its tier bear on each other.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use slotward_keyspace::{
+    DbIndex, EncodingLimits, Kind, Room, SampledKey, Tiering, Value, ValueRef,
+};
+use slotward_node_base::services::tier::{Tier, TierStatus, score};
+use slotward_rdb::ReadLimits;
+use slotward_tier::Store;
+use slotward_types::UnixMillis;
+
+use crate::node::Node;
+use crate::node::live::spare_memory;
+
+/// Shares of `maxmemory`: below the first, any value may enter memory. Above the second, values are
+/// offloaded. The third leaves room for the write buffers.
+const AMPLE_PERCENT: u64 = 85;
+pub(crate) const OFFLOAD_PERCENT: u64 = 90;
+const TIGHT_PERCENT: u64 = 97;
+/// The share of its capacity that the tier can fill with values, whatever garbage it has.
+const USABLE_PERCENT: u64 = 75;
+
+/// A time at which no key is about to expire. A node that cannot delete expired keys or refuse
+/// writes must offload such keys too.
+pub(crate) const BEFORE_ALL_EXPIRIES: UnixMillis = UnixMillis(0);
+
+/// A share of `maxmemory`.
+pub(crate) fn percent_of(bytes: u64, percent: u64) -> u64 {
+    bytes / 100 * percent
+}
+
+impl Node {
+    /// The tier, if there is one.
+    #[inline]
+    pub fn tier(&self) -> Option<&Tier> {
+        self.tier.get().map(|tier| &**tier)
+    }
+
+    /// Opens the tier if there is a `tier-dir`. Call before any data is loaded.
+    pub(crate) fn open_tier(self: &Arc<Self>) -> anyhow::Result<()> {
+        let live = self.live.load();
+        if live.settings.tier_dir.is_empty() {
+            return Ok(());
+        }
+        let tier = Tier::open(&live.settings, live.maxmemory, &self.persistence.disk)?;
+        assert!(self.tier.set(tier.clone()).is_ok(), "the tier is opened once");
+        let tiering = NodeTiering { node: self.clone(), tier, toggle: AtomicBool::new(false) };
+        self.keyspace.set_tiering(Arc::new(tiering));
+        Ok(())
+    }
+
+    /// Whether there is a tier with this status.
+    #[inline]
+    pub fn is_tier(&self, status: TierStatus) -> bool {
+        self.tier().is_some_and(|tier| tier.status() == status)
+    }
+
+    /// Whether memory is above `maxmemory`, and the tier has this status.
+    #[inline]
+    pub(crate) fn is_above_limit_with_tier(&self, status: TierStatus) -> bool {
+        if !self.is_tier(status) {
+            return false;
+        }
+        let maxmemory = self.live.load().maxmemory;
+        maxmemory > 0 && self.memory_counted() > maxmemory && self.measure_memory() > maxmemory
+    }
+
+    /// The size of the keys and values, in memory and in the tier.
+    pub fn data_bytes(&self) -> u64 {
+        self.keyspace.memory_used() + self.tier().map_or(0, |tier| tier.store.live_bytes())
+    }
+
+    /// The size of the values that the tier can be relied on to hold.
+    pub fn tier_usable_bytes(&self) -> u64 {
+        self.tier().map_or(0, |tier| percent_of(tier.store.usage().capacity_bytes, USABLE_PERCENT))
+    }
+
+    /// What is left of [`Node::tier_usable_bytes`].
+    pub fn tier_free_bytes(&self) -> u64 {
+        let used = self.tier().map_or(0, |tier| tier.store.live_bytes());
+        self.tier_usable_bytes().saturating_sub(used)
+    }
+
+    /// Whether a query or a blocked command reads the key's value where it cannot wait for the disk.
+    pub(crate) fn must_stay_in_memory(&self, db: DbIndex, key: &[u8], kind: Kind) -> bool {
+        let is_indexed =
+            db == DbIndex(0) && matches!(kind, Kind::Hash | Kind::Json) && self.search.covers(key);
+        is_indexed || self.tier().is_some_and(|tier| tier.pins.contains(key))
+    }
+
+    /// Whether the tier is full, and the values that do not fit have nearly used up the memory of the
+    /// machine or container. A replica may exceed `maxmemory`, but its master can have many times that.
+    pub(crate) fn is_tier_overflowing(&self) -> bool {
+        let Some(tier) = self.tier() else { return false };
+        let live = self.live.load();
+        let available = live.machine.available_memory();
+        let limit = slotward_system::safe_maxmemory(available)
+            .max(live.maxmemory + spare_memory(&live.machine, live.maxmemory));
+        available > 0 && self.memory_counted() > limit && tier.store.is_full()
+    }
+
+    /// Ends a node with a tier that finds itself in an active region, whose merges read values in
+    /// place. `join` refuses such nodes, but one may be added or reconfigured later.
+    pub(crate) fn refuse_tier_in_active_region(&self) {
+        if self.tier().is_some() {
+            tracing::error!("exiting: tier-dir is not supported in an active region");
+            std::process::exit(1);
+        }
+    }
+}
+
+struct NodeTiering {
+    node: Arc<Node>,
+    tier: Arc<Tier>,
+    /// Makes `tier-offload-all` alternate between both kinds of reads.
+    toggle: AtomicBool,
+}
+
+impl Tiering for NodeTiering {
+    fn store(&self) -> &Store {
+        &self.tier.store
+    }
+
+    fn value_bytes_min(&self) -> usize {
+        self.node.live.load().settings.tier_value_min as usize
+    }
+
+    fn encode(&self, value: &ValueRef<'_>) -> Vec<u8> {
+        slotward_rdb::dump(value, false)
+    }
+
+    fn decode(&self, bytes: &[u8], limits: &EncodingLimits) -> Value {
+        slotward_rdb::restore(bytes, limits, ReadLimits::NONE)
+            .expect("an authentic record holds what this process has encoded")
+    }
+
+    fn room(&self) -> Room {
+        let maxmemory = self.node.live.load().maxmemory;
+        let used = self.node.memory_counted();
+        if maxmemory == 0 || used < percent_of(maxmemory, AMPLE_PERCENT) {
+            Room::Ample
+        } else if self.tier.status() != TierStatus::Working {
+            Room::None
+        } else if used < percent_of(maxmemory, TIGHT_PERCENT) {
+            Room::Tight
+        } else {
+            self.tier.wakeup.notify();
+            Room::Soon
+        }
+    }
+
+    /// A promotion displaces another value, and so costs a write. It pays only for a key that is used
+    /// more than the ones being offloaded, which spares the disk when keys are read once.
+    fn should_promote(&self, key: &SampledKey<'_>) -> bool {
+        if self.node.live.load().settings.tier_offload_all {
+            return self.toggle.fetch_not(Ordering::Relaxed);
+        }
+        match self.room() {
+            Room::Ample => true,
+            Room::Tight => score(key) <= self.tier.promotion_score.load(Ordering::Relaxed),
+            Room::Soon | Room::None => false,
+        }
+    }
+}

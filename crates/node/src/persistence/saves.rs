@@ -1,0 +1,429 @@
+//! Scheduling and status of RDB saves.
+
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use slotward_config::{SavePoint, Settings};
+use slotward_encryption::{EncryptedDisk, key_store};
+use slotward_node_base::platform::clock;
+use slotward_node_base::services::pause::{Paused, UNTIL_RELEASED};
+use slotward_system::Folder;
+use tokio::sync::oneshot;
+
+use crate::node::Node;
+use crate::node::shutdown::ShutdownOptions;
+use crate::persistence::disk_monitor;
+use crate::persistence::snapshot::{self, Progress, SaveError, SaveTarget, StartedSave};
+
+/// Seconds after a failure before save points trigger again.
+const RETRY_DELAY_S: i64 = 5;
+/// Poll interval while waiting for a cancelled save to exit.
+const CANCEL_POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// Poll interval while `FLUSHALL` waits for the empty snapshot.
+const FLUSH_POLL_INTERVAL: Duration = Duration::from_millis(1);
+/// Interval between measurements of free disk space.
+const DISK_INTERVAL: Duration = Duration::from_secs(2);
+const STOPPING: &str = "ERR the node is stopping";
+
+/// The node's save state.
+#[derive(Debug)]
+pub struct Saves {
+    state: Mutex<SaveStatus>,
+    /// The number of saves that have failed since the last success.
+    pub failures: AtomicU64,
+    /// Whether an empty snapshot is being written after `FLUSHALL`.
+    saving_after_flush: AtomicBool,
+}
+
+/// The save status reported by `INFO`.
+#[derive(Debug, Clone)]
+pub struct SaveStatus {
+    /// The save in progress.
+    pub running: Option<ActiveSave>,
+    /// Unix time in seconds of the last successful save, or of startup if there was none.
+    pub last_save_s: i64,
+    /// Start time of the last attempt.
+    last_attempt_s: i64,
+    /// Duration of the last save; negative if there was none.
+    pub last_duration_s: i64,
+    /// Number of successful saves.
+    pub count: u64,
+    /// The node's change count as of the saved snapshot.
+    saved_changes: u64,
+    /// Bytes encoded by copy-on-write during the last save.
+    pub last_cow_bytes: u64,
+    /// Free space in the data directory at the last measurement.
+    pub disk_free_bytes: Option<u64>,
+}
+
+/// A save in progress.
+#[derive(Debug, Clone)]
+pub struct ActiveSave {
+    /// The start time, in Unix seconds.
+    pub started_at_s: i64,
+    /// Progress counters.
+    pub progress: Arc<Progress>,
+}
+
+/// The reason a save could not start.
+#[derive(Debug, thiserror::Error)]
+pub enum SaveRefused {
+    /// Another save is running.
+    #[error("ERR Background save already in progress")]
+    Busy,
+    /// The node has no data set to save.
+    #[error("LOADING This replica has no data until its full sync is complete")]
+    NoData,
+    /// The save has failed.
+    #[error("ERR {0}")]
+    Failed(#[from] SaveError),
+}
+
+impl Default for Saves {
+    fn default() -> Self {
+        let state = SaveStatus {
+            running: None,
+            last_save_s: now_s(),
+            last_attempt_s: 0,
+            last_duration_s: -1,
+            count: 0,
+            saved_changes: 0,
+            last_cow_bytes: 0,
+            disk_free_bytes: None,
+        };
+        Saves {
+            state: Mutex::new(state),
+            failures: AtomicU64::new(0),
+            saving_after_flush: AtomicBool::new(false),
+        }
+    }
+}
+
+fn now_s() -> i64 {
+    clock::unix_now().0 / 1000
+}
+
+impl Saves {
+    /// Waits for the empty snapshot after `FLUSHALL`, so that a crash after the reply restores no
+    /// data.
+    pub(crate) async fn wait_for_flush_save(&self) {
+        while self.saving_after_flush.load(Ordering::Acquire) {
+            tokio::time::sleep(FLUSH_POLL_INTERVAL).await;
+        }
+    }
+
+    /// The current status.
+    pub fn state(&self) -> SaveStatus {
+        self.state.lock().clone()
+    }
+
+    /// Whether the last save failed.
+    pub fn has_failed(&self) -> bool {
+        self.failures.load(Ordering::Relaxed) > 0
+    }
+
+    /// Whether writes are refused because the last save failed.
+    #[inline]
+    pub fn refuses_writes(&self, settings: &Settings) -> bool {
+        self.has_failed() && settings.stop_writes_on_bgsave_error && !settings.save.is_empty()
+    }
+
+    /// The number of unsaved changes, given the node's total change count.
+    pub fn unsaved_changes(&self, changes: u64) -> u64 {
+        changes.saturating_sub(self.state.lock().saved_changes)
+    }
+
+    /// Cancels the save in progress, if any.
+    pub fn stop(&self) {
+        if let Some(running) = &self.state.lock().running {
+            running.progress.stop();
+        }
+    }
+
+    /// Records the change count that has been persisted.
+    pub(crate) fn mark_saved(&self, changes: u64) {
+        self.state.lock().saved_changes = changes;
+    }
+
+    /// Registers a new save. Only one may run at a time.
+    fn reserve(&self) -> Result<Arc<Progress>, SaveRefused> {
+        let mut state = self.state.lock();
+        if state.running.is_some() {
+            return Err(SaveRefused::Busy);
+        }
+        let progress = Arc::<Progress>::default();
+        state.last_attempt_s = now_s();
+        state.running =
+            Some(ActiveSave { started_at_s: state.last_attempt_s, progress: progress.clone() });
+        Ok(progress)
+    }
+
+    fn on_ended(&self, outcome: Result<u64, &SaveError>) {
+        let mut state = self.state.lock();
+        let Some(save) = state.running.take() else { return };
+        state.last_cow_bytes = save.progress.cow_bytes.load(Ordering::Relaxed);
+        match outcome {
+            Ok(changes) => {
+                state.last_save_s = now_s();
+                state.last_duration_s = state.last_save_s - save.started_at_s;
+                state.count += 1;
+                // The count at the start of the snapshot: writes since then are not in the file.
+                state.saved_changes = changes;
+                self.failures.store(0, Ordering::Relaxed);
+            }
+            Err(SaveError::Stopped) => {}
+            Err(SaveError::Io(_)) => _ = self.failures.fetch_add(1, Ordering::Relaxed),
+        }
+    }
+
+    /// The save point that is due, given the node's total change count.
+    fn due_save_point(&self, points: &[SavePoint], changes: u64) -> Option<SavePoint> {
+        let unsaved_changes = self.unsaved_changes(changes);
+        let state = self.state.lock();
+        if state.running.is_some()
+            || (self.has_failed() && now_s() - state.last_attempt_s <= RETRY_DELAY_S)
+        {
+            return None;
+        }
+        due_save_point(points, unsaved_changes, now_s() - state.last_save_s)
+    }
+}
+
+/// The first save point reached by `changes` and `seconds`.
+fn due_save_point(points: &[SavePoint], changes: u64, seconds: i64) -> Option<SavePoint> {
+    let reached = |point: &&SavePoint| changes >= point.changes && seconds > point.seconds as i64;
+    points.iter().find(reached).copied()
+}
+
+/// The directory and name of the snapshot file, after resolving symbolic links.
+pub fn rdb_location(settings: &Settings) -> io::Result<(EncryptedDisk, String)> {
+    let (folder, name) = Folder::split_path(&Path::new(&settings.dir).join(&settings.dbfilename))?;
+    Ok((key_store().disk(folder), name))
+}
+
+/// Starts a save of the state at some instant during this call. Returns a receiver for the result.
+pub async fn begin(node: &Arc<Node>) -> Result<oneshot::Receiver<Result<(), String>>, SaveRefused> {
+    if node.persistence.loading.is_data_dropped() {
+        return Err(SaveRefused::NoData);
+    }
+    let settings = node.live.load().settings.clone();
+    let (directory, name) = rdb_location(&settings).map_err(SaveError::Io)?;
+    let progress = node.persistence.saves.reserve()?;
+    let target = SaveTarget { disk: Arc::new(directory), name, is_aof_base: false, progress };
+    let result = snapshot::begin_save(node, target, || node.stats.changes()).await;
+    let saving = result.inspect_err(|error| {
+        tracing::error!("cannot begin to save the data set: {error}");
+        on_failed(node, error);
+    })?;
+    let (result_tx, result_rx) = oneshot::channel();
+    let task_node = node.clone();
+    // Use a separate task, since the requesting client may disconnect.
+    node.spawn_on_applier(move |_| async move {
+        let outcome = finish(&task_node, saving).await;
+        let _ignored = result_tx.send(outcome);
+    });
+    Ok(result_rx)
+}
+
+/// Like [`begin`], but first waits for the background save of a `FLUSHALL`, which clients should
+/// not see.
+pub async fn begin_for_client(
+    node: &Arc<Node>,
+) -> Result<oneshot::Receiver<Result<(), String>>, SaveRefused> {
+    node.persistence.saves.wait_for_flush_save().await;
+    begin(node).await
+}
+
+fn on_failed(node: &Node, error: &SaveError) {
+    if let SaveError::Io(error) = error {
+        node.persistence.disk.snapshots.set_error(Some(error));
+    }
+    node.persistence.saves.on_ended(Err(error));
+}
+
+async fn finish(node: &Node, saving: StartedSave<u64>) -> Result<(), String> {
+    match saving.handle.finish().await {
+        Ok(bytes) => {
+            node.persistence.saves.on_ended(Ok(saving.at_start));
+            tracing::info!(bytes, "DB saved on disk");
+            Ok(())
+        }
+        Err(error @ SaveError::Stopped) => {
+            node.persistence.saves.on_ended(Err(&error));
+            tracing::info!("the snapshot was cancelled");
+            Err("ERR The snapshot was cancelled by another command".to_owned())
+        }
+        Err(error) => {
+            on_failed(node, &error);
+            tracing::error!(
+                event = "disk-failed",
+                advice = "free space in the data directory (setting dir), then send BGSAVE",
+                "the data set was not saved: {error}"
+            );
+            Err(format!("ERR {error}"))
+        }
+    }
+}
+
+/// Saves a snapshot and waits for it to complete.
+///
+/// # Errors
+/// The error reply if the save failed.
+pub async fn save(node: &Arc<Node>) -> Result<(), String> {
+    let result_rx = begin_for_client(node).await.map_err(|error| error.to_string())?;
+    result_rx.await.unwrap_or_else(|_| Err(STOPPING.to_owned()))
+}
+
+/// Starts a save if a save point is due. Called periodically.
+pub fn tick(node: &Arc<Node>) {
+    let live = node.live.load();
+    if live.settings.save.is_empty() || node.persistence.loading.is_active() {
+        return;
+    }
+    if let Some(point) =
+        node.persistence.saves.due_save_point(&live.settings.save, node.stats.changes())
+    {
+        tracing::info!("{} changes in {} seconds. Saving...", point.changes, point.seconds);
+        let node = node.clone();
+        node.clone().spawn_on_applier(move |_| async move {
+            // On failure, the error was logged or another save is running.
+            let _ignored = begin(&node).await;
+        });
+    }
+}
+
+/// Periodically measures free space in the data directory. A slow disk does not block the worker.
+pub async fn watch_disk(node: Arc<Node>) {
+    loop {
+        let dir = node.live.load().settings.dir.clone();
+        let stat = slotward_tasks::spawn_blocking(move || rustix::fs::statvfs(dir).ok()).await;
+        // Some file systems report no size at all.
+        let disk = stat.ok().flatten().filter(|disk| disk.f_blocks > 0);
+        node.persistence.saves.state.lock().disk_free_bytes =
+            disk.map(|disk| disk.f_bavail.saturating_mul(disk.f_frsize));
+        tokio::time::sleep(DISK_INTERVAL).await;
+    }
+}
+
+/// Cancels any running save after `FLUSHALL`. If save points are configured, also writes an empty
+/// snapshot, as Redis does, so that a restart does not restore the data.
+pub fn on_flush_all(node: &Arc<Node>) {
+    // A running save still has the flushed keys, and would put them back on disk.
+    node.persistence.saves.stop();
+    if node.live.load().settings.save.is_empty() {
+        return;
+    }
+    // Add 1 for the flush itself, which is counted as a change after this call.
+    node.persistence.saves.mark_saved(node.stats.changes() + 1);
+    node.persistence.saves.saving_after_flush.store(true, Ordering::Release);
+    let node = node.clone();
+    node.clone().spawn_on_applier(move |_| async move {
+        if save_when_idle(&node).await.is_err() {
+            // Retry at the next save point.
+            node.persistence.saves.mark_saved(0);
+        }
+        node.persistence.saves.saving_after_flush.store(false, Ordering::Release);
+    });
+}
+
+/// Like [`save`], but waits for a running save first.
+async fn save_when_idle(node: &Arc<Node>) -> Result<(), String> {
+    let result_rx = loop {
+        match begin(node).await {
+            Err(SaveRefused::Busy) => tokio::time::sleep(CANCEL_POLL_INTERVAL).await,
+            result => break result.map_err(|error| error.to_string())?,
+        }
+    };
+    result_rx.await.unwrap_or_else(|_| Err(STOPPING.to_owned()))
+}
+
+/// Whether a shutdown with these options saves a snapshot.
+pub fn saves_on_shutdown(node: &Node, request: ShutdownOptions) -> bool {
+    let is_wanted = request.save.unwrap_or(!node.live.load().settings.save.is_empty());
+    is_wanted && !node.persistence.loading.is_data_dropped()
+}
+
+/// Saves before shutdown, if required. Returns `false` if shutdown must be aborted. Command
+/// execution stays paused unless the save fails.
+pub async fn save_on_shutdown(node: &Arc<Node>, request: ShutdownOptions) -> bool {
+    node.persistence.saves.stop();
+    if !saves_on_shutdown(node, request) {
+        return true;
+    }
+    // Writes acknowledged from here on would be missing from the file.
+    node.barrier.run(|| node.pause.hold(Paused::Everything, UNTIL_RELEASED)).await;
+    node.flush_replies().await;
+    tracing::info!("Saving the final RDB snapshot before exiting.");
+    let failures = node.persistence.saves.failures.load(Ordering::Relaxed);
+    let result = tokio::select! {
+        biased;
+        () = disk_monitor::hang(node) => Err(node.persistence.disk.cause()),
+        result = save_when_idle(node) => result,
+    };
+    match result {
+        Ok(()) => true,
+        // The error has been logged.
+        Err(_) if request.force => {
+            tracing::warn!("Error trying to save the DB, exiting anyway.");
+            true
+        }
+        Err(_) => {
+            tracing::warn!("Error trying to save the DB, can't exit.");
+            // Only the client that requested the shutdown sees the error.
+            node.persistence.saves.failures.store(failures, Ordering::Relaxed);
+            node.pause.release_hold();
+            false
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn save_point_needs_both_time_and_changes() {
+        let points =
+            [SavePoint { seconds: 3600, changes: 1 }, SavePoint { seconds: 60, changes: 100 }];
+        for (why, changes, seconds, want) in [
+            ("nothing changed", 0, 10_000, None),
+            ("few changes, old save", 1, 3601, Some(3600)),
+            ("few changes, recent save", 99, 3600, None),
+            ("much, lately", 100, 61, Some(60)),
+            ("many changes, just saved", 1_000_000, 60, None),
+        ] {
+            assert_eq!(
+                due_save_point(&points, changes, seconds).map(|point| point.seconds),
+                want,
+                "{why}"
+            );
+        }
+    }
+
+    #[test]
+    fn saves_are_exclusive_and_failure_is_recorded() {
+        let saves = Saves::default();
+        let settings = slotward_config::Config::new().settings().clone();
+        saves.reserve().unwrap();
+        assert!(matches!(saves.reserve(), Err(SaveRefused::Busy)));
+        saves.on_ended(Err(&SaveError::Stopped));
+        assert!(!saves.refuses_writes(&settings), "the save was cancelled");
+        saves.reserve().unwrap();
+        saves.on_ended(Err(&SaveError::Io(std::io::ErrorKind::StorageFull.into())));
+        assert!(saves.refuses_writes(&settings));
+        assert_eq!(
+            saves.due_save_point(&[SavePoint { seconds: 0, changes: 0 }], 1),
+            None,
+            "not at once"
+        );
+        saves.reserve().unwrap();
+        saves.on_ended(Ok(7));
+        assert!(!saves.refuses_writes(&settings));
+        assert_eq!(saves.unsaved_changes(10), 3);
+    }
+}

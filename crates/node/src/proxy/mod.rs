@@ -1,0 +1,112 @@
+//! The proxy ports, which make a group or a cluster look like one server. See
+//! docs/internals/proxy.md.
+//!
+//! A non-clustered group only needs the [`relay`]. In a cluster, the [`entry`] queues a client's
+//! commands in its [`session`], and [`forwarding`] sends them over a [`link`] to the [`owner`].
+
+mod connect;
+mod entry;
+pub mod forwarding;
+pub mod header;
+mod link;
+mod owner;
+pub mod peers;
+mod pool;
+pub mod relay;
+mod session;
+mod transaction;
+mod written;
+
+use std::time::Duration;
+
+use slotward_resp::Args;
+use slotward_types::Slot;
+
+use crate::execution::conn::Conn;
+use crate::execution::context::{ExecutionContext, Flow};
+use crate::execution::prepare::{PreparedCommand, slots_of};
+pub use owner::SegmentState;
+pub(crate) use pool::LinkPool;
+use session::Session;
+use slotward_node_base::services::clients::mark;
+use slotward_node_base::services::proxy::Endpoint;
+
+/// How long a client waits for an unavailable node, or for its successor.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(5);
+/// The longest delay between attempts.
+const RETRY_DELAY_MAX: Duration = Duration::from_millis(10);
+
+/// A connection's part in forwarding.
+pub enum ProxyState {
+    /// A client of a cluster's proxy port.
+    Entry(Session),
+    /// A link from an entry.
+    Owner(SegmentState),
+}
+
+impl Conn {
+    /// Sets up a connection that a cluster node accepted on a proxy port.
+    pub fn start_proxy_session(&mut self, endpoint: Endpoint) {
+        self.readonly = endpoint == Endpoint::Reader;
+        self.client.set_flag(mark::READER, self.readonly);
+        self.client.set_flag(mark::PROXY_CLIENT, true);
+        self.proxy = Some(Box::new(ProxyState::Entry(Session::new(endpoint))));
+    }
+
+    /// Whether the client sees the cluster as a single server.
+    #[inline]
+    pub fn is_proxy_client(&self) -> bool {
+        matches!(self.proxy.as_deref(), Some(ProxyState::Entry(_)))
+    }
+
+    /// Whether commands wait to be forwarded.
+    #[inline]
+    pub fn must_forward(&self) -> bool {
+        matches!(self.proxy.as_deref(), Some(ProxyState::Entry(session)) if !session.window.pipeline.is_empty())
+    }
+
+    /// Stops watching keys at another node.
+    pub fn end_remote_watch(&mut self) {
+        if let Some(ProxyState::Entry(session)) = self.proxy.as_deref_mut() {
+            session.watch = None;
+        }
+    }
+
+    fn session(&mut self) -> &mut Session {
+        match self.proxy.as_deref_mut() {
+            Some(ProxyState::Entry(session)) => session,
+            _ => unreachable!("the connection is a proxy client"),
+        }
+    }
+}
+
+impl ExecutionContext<'_> {
+    /// Handles a command of a proxy client or a link. Returns `None` if it runs as usual.
+    #[inline(never)]
+    pub(crate) fn intercept(
+        &mut self,
+        prepared: &PreparedCommand,
+        argv: Args<'_>,
+        slots: &[Slot],
+    ) -> Option<Flow> {
+        let slots = slots_of(prepared, slots);
+        match self.conn.is_proxy_client() {
+            true => self.intercept_at_entry(prepared.lookup(), argv, slots),
+            false => self.intercept_at_owner(prepared.lookup(), argv, slots),
+        }
+    }
+
+    /// Arranges a retry of a command that was refused with `error`. Returns `None` if the client
+    /// must get the error.
+    pub(crate) fn retry_through_proxy(&mut self, error: &str) -> Option<Flow> {
+        // A running transaction or script may already have written.
+        if self.conn.proxy.is_none() || self.conn.pending_effects.is_some() {
+            return None;
+        }
+        let rejection = self.rejection_for(error)?;
+        match self.conn.is_proxy_client() {
+            true => self.conn.session().on_local_rejection().then_some(Flow::Outdated),
+            false => Some(self.reject_segment(&rejection)),
+        }
+    }
+}

@@ -1,0 +1,208 @@
+//! The owner's side of a link.
+//!
+//! **Invariant:** after a rejection, nothing runs until the next segment.
+
+use std::sync::atomic::Ordering;
+
+use slotward_commands::{CommandId, CommandLookup};
+use slotward_node_base::services::pause::Paused;
+use slotward_proxy::{BEGIN_TRANSACTION, Policy, Rejection};
+use slotward_resp::{Args, Protocol};
+use slotward_types::Slot;
+
+use super::ProxyState;
+use super::header::{Header, flag};
+use crate::execution::admission::READ_ONLY;
+use crate::execution::call::Exec;
+use crate::execution::conn::Conn;
+use crate::execution::context::{ExecutionContext, Flow, Wait};
+use crate::execution::script;
+
+/// After this many reply bytes, the rest of a segment is skipped. The entry sends it again once the
+/// client has read, which gives backpressure without stalling a shared link.
+const SEGMENT_REPLY_BYTES_MAX: u64 = 1 << 20;
+
+const NOT_MASTER: &str = "CLUSTERDOWN The shard has no master";
+const INVALID_HEADER: &str = "ERR The node that owns the keys cannot read this client's state";
+const NO_DATABASE: &str =
+    "ERR DB index is out of range on the node that owns the keys: check its cluster-databases";
+
+/// The state of the segment that a link is executing.
+#[derive(Default, Clone, Copy)]
+pub struct SegmentState {
+    flags: u8,
+    is_rejected: bool,
+    /// The reply to every command, if the client's state is invalid on this node.
+    error: Option<&'static str>,
+    /// The link's output before the segment's first command.
+    output_start: Option<u64>,
+}
+
+impl Conn {
+    /// Whether this is a link that several clients use. Closing it would fail all of their commands.
+    pub fn is_shared_link(&self) -> bool {
+        let Some(ProxyState::Owner(segment)) = self.proxy.as_deref() else { return false };
+        segment.flags & flag::SHARED != 0
+    }
+}
+
+impl ExecutionContext<'_> {
+    fn segment(&mut self) -> &mut SegmentState {
+        match self.conn.proxy.as_deref_mut() {
+            Some(ProxyState::Owner(segment)) => segment,
+            _ => unreachable!("the connection is a link"),
+        }
+    }
+
+    pub(super) fn intercept_at_owner(
+        &mut self,
+        lookup: CommandLookup,
+        argv: Args<'_>,
+        slots: &[Slot],
+    ) -> Option<Flow> {
+        let node = self.node;
+        let segment = *self.segment();
+        // The entry has admitted the client's `MULTI`. A refusal here would run the commands singly.
+        if argv.len() == 1 && &argv[0] == BEGIN_TRANSACTION {
+            return Some(self.begin_link_transaction());
+        }
+        let CommandLookup::Command(id) = lookup else { return None };
+        let info = node.commands.info(id);
+        let policy = node.network.proxy.policy(node.commands.registry(), id);
+        if policy == Policy::Resume {
+            self.append_staged();
+            // The header has no reply, so the segment's commands carry its error.
+            self.segment().error = self.start_segment(argv).err();
+            return Some(Flow::Next);
+        }
+        if let Some(error) = segment.error {
+            return Some(self.reply_error(error));
+        }
+        if segment.is_rejected || self.is_segment_full() {
+            return Some(self.reject_segment(&Rejection::Skipped));
+        }
+        self.conn.asking = segment.flags & flag::ASKING != 0;
+        if !self.admission.role.is_master()
+            && !self.conn.readonly
+            && !matches!(policy, Policy::AllNodes | Policy::Cursor)
+        {
+            let map = node.cluster.slot_map.load();
+            let shard = map.me().and_then(|me| map.topology().shard_of(me));
+            let master =
+                shard.map(|shard| shard.master.node).filter(|master| map.me() != Some(*master));
+            return Some(self.reject_segment(
+                &master.map_or(Rejection::Unavailable(NOT_MASTER.into()), Rejection::Moved),
+            ));
+        }
+        match (policy, info.exec) {
+            // The client's writes came over other links.
+            (Policy::Wait, _) => self.conn.last_write = node.replication.last_write_offset(),
+            // Keys that have migrated must be watched at the target.
+            (Policy::Watch, _) => {
+                let error = self.route_queued(id, argv, info.flags, slots).err()?;
+                return Some(self.reject(id, &error.to_string()));
+            }
+            (_, Exec::Script(invocation))
+                if segment.flags & flag::HAS_SCRIPTS != 0
+                    && script::is_missing(node, invocation, argv) =>
+            {
+                return Some(self.reject_segment(&Rejection::NoScript));
+            }
+            _ => {}
+        }
+        None
+    }
+
+    fn begin_link_transaction(&mut self) -> Flow {
+        if self.segment().is_rejected || self.is_segment_full() {
+            return self.reject_segment(&Rejection::Skipped);
+        }
+        self.append_staged();
+        self.conn.begin_transaction();
+        self.reply.ok();
+        Flow::Next
+    }
+
+    /// Rejects a command on a shared link if it may wait for long. Returns whether it did.
+    pub(crate) fn reject_if_link_would_stall(&mut self, wait: &Wait) -> bool {
+        let would_stall = self.conn.is_shared_link()
+            && match wait {
+                Wait::Barrier | Wait::Snapshot(_) => self.conn.transaction.is_none(),
+                Wait::Load | Wait::Room => true,
+                Wait::Pause(_) | Wait::Slot(_) | Wait::Exec => {
+                    self.node.pause.client_mode() == Paused::Writes
+                        || self.node.scripts.longest_running().is_some()
+                }
+                _ => false,
+            };
+        if would_stall {
+            self.reject_segment(&Rejection::WouldBlock);
+        }
+        would_stall
+    }
+
+    /// The error for a forwarded script's command that would silently cover one shard.
+    #[cold]
+    pub(crate) fn proxy_error_in_script(&self, id: CommandId) -> Option<String> {
+        let policy = self.node.network.proxy.policy(self.node.commands.registry(), id);
+        policy.involves_all_shards().then(|| self.all_shards_error(id))
+    }
+
+    fn start_segment(&mut self, argv: Args<'_>) -> Result<(), &'static str> {
+        let (Header { address, name, db, flags }, scripts) =
+            Header::parse(argv).ok_or(INVALID_HEADER)?;
+        *self.segment() = SegmentState { flags, ..SegmentState::default() };
+        let conn = &mut *self.conn;
+        conn.db = (db.0 < self.node.keyspace.databases()).then_some(db).ok_or(NO_DATABASE)?;
+        if conn.transaction.is_some() || (!conn.watched.is_empty() && flags & flag::KEEP_WATCH == 0)
+        {
+            conn.end_transaction();
+        }
+        conn.no_touch = flags & flag::NO_TOUCH != 0;
+        conn.set_protocol(
+            if flags & flag::RESP3 != 0 { Protocol::Resp3 } else { Protocol::Resp2 },
+            self.reply,
+        );
+        conn.client.set_forwarded_for(address);
+        name.clone_into(&mut conn.client.names.lock().name);
+        scripts.iter().for_each(|text| script::cache_text(self.node, text, self.admission.now));
+        Ok(())
+    }
+
+    fn is_segment_full(&mut self) -> bool {
+        let client = &self.conn.client;
+        let output = client.bytes_out.get()
+            + client.output_bytes.load(Ordering::Relaxed)
+            + self.reply.bytes_after(0) as u64;
+        let start = *self.segment().output_start.get_or_insert(output);
+        output > start + SEGMENT_REPLY_BYTES_MAX && self.conn.transaction.is_none()
+    }
+
+    pub(super) fn reject_segment(&mut self, rejection: &Rejection<'_>) -> Flow {
+        self.segment().is_rejected = true;
+        rejection.encode(self.reply.buffer_mut());
+        Flow::Next
+    }
+
+    /// Classifies the error for a command that was not executed. `None` if a retry cannot help.
+    pub(super) fn rejection_for<'e>(&self, error: &'e str) -> Option<Rejection<'e>> {
+        let mut words = error.split(' ');
+        let code = words.next()?;
+        let slot = words.next().and_then(|slot| Slot::new(slot.parse().ok()?).ok());
+        let redirect = match code {
+            "MOVED" => self.node.cluster.slot_map.load().master_for(slot?).map(Rejection::Moved),
+            "ASK" => self.node.cluster.open_slots.migration_target(slot?).map(Rejection::Ask),
+            // No other node of this region would reply differently.
+            "READONLY" if !self.node.regions.gate().is_writable() && error != READ_ONLY => {
+                return None;
+            }
+            "STALE" if self.admission.role.is_master() => return None,
+            "READONLY" if !self.conn.readonly => None,
+            "CLUSTERDOWN" | "LOADING" | "MASTERDOWN" | "STALE" | "TRYAGAIN" => {
+                Some(Rejection::Unavailable(error.into()))
+            }
+            _ => return None,
+        };
+        Some(redirect.unwrap_or(Rejection::Unavailable(NOT_MASTER.into())))
+    }
+}

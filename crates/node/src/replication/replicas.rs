@@ -1,0 +1,275 @@
+//! The replicas connected to this node, and what each has acknowledged.
+//!
+//! Each link's task (`session`) updates its own entry. Any thread may read the entries.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
+
+use arc_swap::ArcSwap;
+use parking_lot::Mutex;
+use slotward_failover::LeasePing;
+use slotward_node_base::platform::clock;
+use slotward_replication::Peer;
+use slotward_types::{Millis, ReplOffset, host_port};
+use tokio::sync::Notify;
+
+use crate::execution::conn::DetachedConnection;
+use crate::replication::pacing::WriteLimit;
+
+/// The value of `Replica::durable` for a replica without an AOF. An offset is stored plus 1,
+/// because an AOF that is still starting reports offset 0.
+const NO_AOF: u64 = 0;
+
+/// The sync state of a replica.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ReplicaState {
+    /// Waiting for the snapshot, or receiving it as it is generated.
+    Waiting,
+    /// Receiving a completed snapshot.
+    Sending,
+    /// Streaming the log.
+    Online,
+}
+
+impl ReplicaState {
+    /// The state as shown in `INFO`.
+    pub fn name(self) -> &'static str {
+        match self {
+            ReplicaState::Waiting => "wait_bgsave",
+            ReplicaState::Sending => "send_bulk",
+            ReplicaState::Online => "online",
+        }
+    }
+}
+
+/// A lease ping that has not been sent yet.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct PendingPing {
+    pub(super) sent: Millis,
+    pub(super) lease: Millis,
+}
+
+/// Shared state of one connected replica.
+#[derive(Debug)]
+pub struct Replica {
+    client_id: u64,
+    /// The replica's `REPLCONF` options.
+    pub peer: Peer,
+    /// The displayed address.
+    pub ip: String,
+    /// Whether the replica consumes and acknowledges the stream after the RDB. Some backup tools do
+    /// not.
+    pub(crate) is_follower: bool,
+    state: AtomicU8,
+    acked: AtomicU64,
+    /// The fsynced offset plus 1, or [`NO_AOF`].
+    durable: AtomicU64,
+    /// Monotonic time of the last acknowledgement.
+    acked_at: AtomicU64,
+    /// Whether the last acknowledgement reported an index build.
+    pub(super) is_indexing: AtomicBool,
+    /// Capacity of the link's output buffer.
+    pub(super) output_bytes: AtomicU64,
+    /// The next lease ping. A newer one replaces it, since that renews the lease for longer.
+    pub(super) pending_ping: Mutex<Option<PendingPing>>,
+    pub(super) write_limit: WriteLimit,
+    pub(super) must_disconnect: AtomicBool,
+    pub(super) notify: Notify,
+}
+
+impl Replica {
+    /// Whether the replica is building search indexes.
+    pub fn is_indexing(&self) -> bool {
+        self.is_indexing.load(Ordering::Relaxed)
+    }
+
+    /// How far the replica's sync has come.
+    pub fn state(&self) -> ReplicaState {
+        match self.state.load(Ordering::Acquire) {
+            0 => ReplicaState::Waiting,
+            1 => ReplicaState::Sending,
+            _ => ReplicaState::Online,
+        }
+    }
+
+    pub(super) fn set_state(&self, state: ReplicaState) {
+        self.state.store(state as u8, Ordering::Release);
+    }
+
+    /// The acknowledged offset.
+    pub fn acked(&self) -> ReplOffset {
+        ReplOffset(self.acked.load(Ordering::Acquire))
+    }
+
+    /// Memory used by the link's output buffer.
+    pub(crate) fn output_bytes(&self) -> u64 {
+        self.output_bytes.load(Ordering::Relaxed)
+    }
+
+    /// The fsynced offset, if the replica has an AOF.
+    pub(super) fn durable(&self) -> Option<ReplOffset> {
+        match self.durable.load(Ordering::Acquire) {
+            NO_AOF => None,
+            stored => Some(ReplOffset(stored - 1)),
+        }
+    }
+
+    pub(super) fn set_durable(&self, offset: Option<ReplOffset>) {
+        self.durable.store(offset.map_or(NO_AOF, |offset| offset.0 + 1), Ordering::Release);
+    }
+
+    /// Seconds since the last acknowledgement.
+    pub(crate) fn lag_seconds(&self) -> u64 {
+        clock::boot_now().since(Millis(self.acked_at.load(Ordering::Relaxed))).0 / 1000
+    }
+
+    pub(super) fn acknowledge(&self, offset: ReplOffset) {
+        self.acked.fetch_max(offset.0, Ordering::AcqRel);
+        self.acked_at.store(clock::boot_now().0, Ordering::Relaxed);
+    }
+}
+
+/// All replicas of this node.
+#[derive(Debug, Default)]
+pub struct Replicas {
+    /// Workers read this for each batch, which must not write a shared cache line.
+    connected: ArcSwap<Vec<Arc<Replica>>>,
+    /// Notified of every acknowledgement.
+    pub(super) ack_notify: Notify,
+    /// At most the lowest write limit. Workers read this for each batch, so it is raised only when a
+    /// writer reaches it.
+    write_limit_floor: AtomicU64,
+    /// Notified when a write limit has changed.
+    write_limit_notify: Notify,
+}
+
+impl Replicas {
+    /// All replicas, in connection order.
+    pub fn all(&self) -> Vec<Arc<Replica>> {
+        Vec::clone(&self.connected.load())
+    }
+
+    pub(super) fn count_online(&self, counts: impl Fn(&Replica) -> bool) -> usize {
+        let connected = self.connected.load();
+        let online = connected.iter().filter(|replica| replica.state() == ReplicaState::Online);
+        online.filter(|replica| counts(replica)).count()
+    }
+
+    /// Number of online replicas that acknowledged within `lag_seconds_max`. The link of a backup or a
+    /// migration does not count, because it cannot be promoted.
+    pub(crate) fn count_good(&self, lag_seconds_max: u64) -> usize {
+        self.count_online(|replica| {
+            !replica.peer.is_copy_only && replica.lag_seconds() <= lag_seconds_max
+        })
+    }
+
+    /// Number of replicas that have acknowledged the offset.
+    pub(crate) fn count_acked(&self, offset: ReplOffset) -> usize {
+        self.count_online(|replica| replica.acked() >= offset)
+    }
+
+    /// Number of replicas that have fsynced the offset.
+    pub(crate) fn count_durable(&self, offset: ReplOffset) -> usize {
+        self.count_online(|replica| replica.durable() >= Some(offset))
+    }
+
+    /// Memory used by the output buffers of all links.
+    pub(super) fn output_bytes(&self) -> u64 {
+        self.connected.load().iter().map(|replica| replica.output_bytes()).sum()
+    }
+
+    /// Notified of every acknowledgement.
+    pub(crate) fn ack_notify(&self) -> &Notify {
+        &self.ack_notify
+    }
+
+    /// Whether a write that ends at this offset may be too far ahead of a replica.
+    #[inline]
+    pub(crate) fn may_hold_back(&self, offset: ReplOffset) -> bool {
+        offset.0 > self.write_limit_floor.load(Ordering::Relaxed)
+    }
+
+    /// Whether a write that ends at this offset is too far ahead of a replica. See
+    /// [`WriteLimit::get`] for `has_waited`.
+    pub(crate) fn holds_back(&self, offset: ReplOffset, has_waited: bool) -> bool {
+        let now = clock::boot_now();
+        let connected = self.connected.load();
+        let lowest = |has_waited| {
+            let limits = connected.iter().map(|replica| replica.write_limit.get(now, has_waited));
+            limits.min().unwrap_or(u64::MAX)
+        };
+        // This may overwrite a limit that was just lowered, until its link publishes the next one.
+        self.write_limit_floor.store(lowest(false), Ordering::Relaxed);
+        offset.0 > lowest(has_waited)
+    }
+
+    /// Notified when a write limit has changed.
+    pub(crate) fn write_limit_notify(&self) -> &Notify {
+        &self.write_limit_notify
+    }
+
+    pub(super) fn on_write_limit(&self, limit: u64) {
+        if limit < self.write_limit_floor.load(Ordering::Relaxed) {
+            self.write_limit_floor.fetch_min(limit, Ordering::Relaxed);
+        }
+        self.write_limit_notify.notify_waiters();
+    }
+
+    /// Disconnects all replicas, forcing a new handshake.
+    pub(crate) fn disconnect_all(&self) {
+        for replica in self.connected.load().iter() {
+            replica.must_disconnect.store(true, Ordering::Release);
+            replica.notify.notify_one();
+        }
+    }
+
+    /// Sends the master's clock to every replica that is a member of the shard in this epoch.
+    pub(crate) fn ping(&self, ping: &LeasePing) {
+        for replica in self.connected.load().iter() {
+            if replica.peer.member.is_some_and(|member| member.epoch == ping.epoch) {
+                *replica.pending_ping.lock() =
+                    Some(PendingPing { sent: ping.sent, lease: ping.lease });
+                replica.notify.notify_one();
+            }
+        }
+    }
+
+    pub(super) fn register(
+        &self,
+        detached: &DetachedConnection,
+        peer: Peer,
+        psync: bool,
+    ) -> Arc<Replica> {
+        let address = detached.client.address();
+        let ip = host_port::host(&address);
+        let ip = peer.ip.clone().unwrap_or_else(|| host_port::unbracket(ip).to_owned());
+        let replica = Arc::new(Replica {
+            client_id: detached.client.id,
+            ip,
+            is_follower: psync && !peer.is_copy_only && !peer.rdb_only,
+            peer,
+            state: AtomicU8::new(ReplicaState::Waiting as u8),
+            acked: AtomicU64::new(0),
+            durable: AtomicU64::new(NO_AOF),
+            is_indexing: AtomicBool::new(false),
+            acked_at: AtomicU64::new(clock::boot_now().0),
+            output_bytes: AtomicU64::new(0),
+            pending_ping: Mutex::new(None),
+            write_limit: WriteLimit::new(),
+            must_disconnect: AtomicBool::new(false),
+            notify: Notify::new(),
+        });
+        self.connected.rcu(|connected| [&connected[..], std::slice::from_ref(&replica)].concat());
+        replica
+    }
+
+    pub(super) fn unregister(&self, replica: &Replica) {
+        let is_other = |other: &&Arc<Replica>| other.client_id != replica.client_id;
+        self.connected.rcu(|connected| Vec::from_iter(connected.iter().filter(is_other).cloned()));
+    }
+
+    /// Whether any replica is waiting for a snapshot.
+    pub(super) fn is_any_waiting(&self) -> bool {
+        self.connected.load().iter().any(|replica| replica.state() == ReplicaState::Waiting)
+    }
+}

@@ -1,0 +1,845 @@
+//! The master's side of a replica's link: the initial sync, then streaming the log.
+//!
+//! Runs as a task on the connection's worker. The task is woken at most once per batch of commands,
+//! and sends all new log bytes.
+
+use std::io;
+use std::pin::Pin;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::task::Poll;
+use std::time::Duration;
+
+use slotward_commands::{CommandLookup, Flags};
+use slotward_encryption::SpoolFile;
+use slotward_failover::{LeaseAck, NodeEvent};
+use slotward_node_base::platform::random::random_id;
+use slotward_node_base::platform::stream::Stream;
+use slotward_node_base::services::clients::mark;
+use slotward_replication::{
+    LogReader, RdbFilter, Replconf, Resume, StreamPoint, begin_stream_frame, end_stream_frame,
+    push_ack_request_frame, push_stamp_frame,
+};
+use slotward_resp::{Args, CommandDecoder, Decoded, Limits};
+use slotward_types::{Millis, ReplOffset};
+use socket2::SockRef;
+use tokio::sync::mpsc;
+use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at, timeout};
+
+use crate::execution::conn::DetachedConnection;
+use crate::execution::worker::Worker;
+use crate::node::Node;
+use crate::persistence::snapshot::PreparedSnapshot;
+use crate::replication::bulk::RdbSender;
+use crate::replication::pacing::{StreamPacer, pace_full_sync};
+use crate::replication::replicas::{Replica, ReplicaState};
+use crate::replication::snapshot::{Chunk, RdbBody, StartedSnapshot, new_eof_mark};
+use crate::replication::{INDEXING_OPTION, KEEPALIVE};
+
+/// Maximum log bytes copied and written at a time.
+const CHUNK_BYTES: usize = 256 << 10;
+/// RDB bytes written before yielding to the worker's other connections.
+const WRITE_BYTES_PER_TURN: usize = 64 << 10;
+/// Maximum unparsed input. Replicas send only short commands.
+const INPUT_BYTES_MAX: usize = 64 << 10;
+/// Window for coalescing writes on a busy worker. Waking a replica costs more than copying short
+/// commands.
+const COALESCE_WINDOW: Duration = Duration::from_micros(500);
+const TICK: Duration = Duration::from_secs(1);
+/// Timeout for an RDB-only replica to finish reading and close.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A replica's sync request.
+#[derive(Debug, Clone, Copy)]
+pub struct SyncRequest {
+    /// The position for a partial resync.
+    pub resume: Option<Resume>,
+    /// The replica sent `PSYNC`, so it expects a sync type reply and sends acknowledgements.
+    pub psync: bool,
+}
+
+/// Why a link ended.
+#[derive(Debug, thiserror::Error)]
+enum SessionError {
+    #[error("the replica closed the link")]
+    Closed,
+    #[error("the link broke: {0}")]
+    Io(#[from] io::Error),
+    #[error("the replica was refused: {0}")]
+    Refused(String),
+    #[error("the role of this node has changed")]
+    RoleChanged,
+    #[error("the replica timed out")]
+    TimedOut,
+    #[error("the replica fell too far behind")]
+    TooFarBehind,
+    #[error("the replica sent an invalid command")]
+    Protocol,
+    #[error(
+        "Replica generated a reply to command '{0}', disconnecting it: this command is not \
+        allowed on a replication link"
+    )]
+    UnexpectedCommand(String),
+    #[error("the snapshot failed: {0}")]
+    Snapshot(String),
+}
+
+impl SessionError {
+    fn from_send_error(error: io::Error) -> SessionError {
+        if error.kind() == io::ErrorKind::TimedOut {
+            SessionError::TimedOut
+        } else {
+            SessionError::Io(error)
+        }
+    }
+}
+
+/// Serves a replica until its link ends.
+pub async fn serve(detached: Rc<DetachedConnection>, request: SyncRequest) {
+    let node = detached.worker.node.clone();
+    let peer = detached.handshake.as_deref().cloned().unwrap_or_default();
+    detached.client.set_flag(mark::REPLICA, true);
+    let replica = node.replication.replicas.register(&detached, peer, request.psync);
+    tracing::info!(
+        replica = replica.ip,
+        port = replica.peer.listening_port,
+        "a replica requested a sync"
+    );
+    let mut session = Session {
+        node: node.clone(),
+        connection: detached.clone(),
+        replica: replica.clone(),
+        request,
+        input: Input { buffer: detached.unread.clone(), decoder: CommandDecoder::default() },
+        has_acked: false,
+        reports_indexing: false,
+        ack_requested: None,
+        pacer: None,
+        ticks: ticks(),
+    };
+    let result = session.run().await;
+    let closed_by_peer = matches!(result, Err(SessionError::Closed));
+    if matches!(result, Err(SessionError::TimedOut)) && replica.state() != ReplicaState::Online {
+        tracing::warn!(replica = replica.ip, "Disconnecting timedout replica (full sync)");
+    }
+    if let Err(error) = result {
+        tracing::info!(
+            replica = replica.ip,
+            port = replica.peer.listening_port,
+            "the link to a replica ended: {error}"
+        );
+    }
+    node.replication.replicas.unregister(&replica);
+    if !node.replication.replicas.is_any_waiting() {
+        node.replication.full_syncs.stop();
+    }
+    // Rule 10: this is reported before the connection closes. The replica may mistake that for a
+    // crash, so the master must stop relying on its promise first.
+    if let Some(member) = replica.peer.member.filter(|_| !closed_by_peer) {
+        let of = slotward_topology::Member { node: member.node, incarnation: member.incarnation };
+        node.replication.emit_event(NodeEvent::ReplicaGone { member: of, epoch: member.epoch });
+    }
+}
+
+/// The first tick is delayed, so that the sync reply precedes any keepalive.
+fn ticks() -> Interval {
+    let mut ticks = interval_at(Instant::now() + TICK, TICK);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    ticks
+}
+
+/// Unparsed input from the replica.
+struct Input {
+    buffer: Vec<u8>,
+    decoder: CommandDecoder,
+}
+
+struct Session {
+    node: Arc<Node>,
+    connection: Rc<DetachedConnection>,
+    replica: Arc<Replica>,
+    request: SyncRequest,
+    input: Input,
+    /// Whether the replica has acknowledged anything on this link.
+    has_acked: bool,
+    /// An `INDEXING` report precedes the next acknowledgement.
+    reports_indexing: bool,
+    /// The offset and time of the last acknowledgement request, if clients wait for it.
+    ack_requested: Option<(ReplOffset, Instant)>,
+    /// Set once the replica streams the log.
+    pacer: Option<StreamPacer>,
+    ticks: Interval,
+}
+
+/// An event in the streaming loop.
+enum Event {
+    Received,
+    Writable,
+    LogReady,
+    Notified,
+    Tick,
+}
+
+impl Session {
+    async fn run(&mut self) -> Result<(), SessionError> {
+        self.admit().await?;
+        let reader = match self.resume() {
+            Some(reader) => {
+                let (id, _) = self.node.replication.id_and_offset();
+                let line = if self.replica.peer.supports_psync2 {
+                    format!("+CONTINUE {id}\r\n")
+                } else {
+                    "+CONTINUE\r\n".to_owned()
+                };
+                self.write_all(line.as_bytes()).await?;
+                tracing::info!(replica = self.replica.ip, "accepted a partial resync");
+                reader
+            }
+            None => {
+                let reader = self.full_sync().await?;
+                if self.replica.peer.rdb_only {
+                    drop(reader);
+                    return self.close_gracefully().await;
+                }
+                reader
+            }
+        };
+        self.replica.acknowledge(ReplOffset(0));
+        self.replica.set_state(ReplicaState::Online);
+        self.pacer =
+            Some(StreamPacer::new(self.node.clone(), self.replica.clone(), reader.position()));
+        self.stream(reader).await
+    }
+
+    /// Rejects the replica if this node cannot serve it.
+    async fn admit(&mut self) -> Result<(), SessionError> {
+        let replication = &self.node.replication;
+        let refusal = if replication.is_following() && !replication.is_link_up() {
+            // This node's data may be stale, or about to be replaced by a full sync.
+            Some("-NOMASTERLINK Can't SYNC while not connected with my master\r\n".to_owned())
+        } else {
+            let local = *replication.identity.lock();
+            let local_epoch = local.map(|local| local.epoch);
+            // Rule 9: the epoch may have changed since the replica's `REPLCONF`. The replica is
+            // registered by now, so a later epoch disconnects it.
+            match self.replica.peer.member {
+                Some(member) if local_epoch != Some(member.epoch) => {
+                    Some(format!("-STALEEPOCH this node left epoch {}\r\n", member.epoch))
+                }
+                _ => None,
+            }
+        };
+        match refusal {
+            None => Ok(()),
+            Some(line) => {
+                self.write_all(line.as_bytes()).await?;
+                Err(SessionError::Refused(line))
+            }
+        }
+    }
+
+    fn resume(&self) -> Option<LogReader> {
+        let replication = &self.node.replication;
+        if self.replica.peer.rdb_only {
+            return None;
+        }
+        let reader = self.request.resume.and_then(|from| replication.log.attach(from));
+        if reader.is_some() {
+            replication.counters.on_sync_served(&replication.counters.partial);
+        } else if self.request.resume.is_some() {
+            replication.counters.partial_denied.fetch_add(1, Ordering::Relaxed);
+        }
+        reader
+    }
+
+    // --- the snapshot
+
+    async fn full_sync(&mut self) -> Result<LogReader, SessionError> {
+        let node = self.node.clone();
+        node.replication.counters.on_sync_served(&node.replication.counters.full);
+        if self.replica.peer.rdb_filter != RdbFilter::Everything {
+            return self.sync_without_keys().await;
+        }
+        let replica = self.replica.clone();
+        let mut started = std::pin::pin!(node.replication.full_syncs.join(&node, &replica.peer));
+        let started = self.keep_alive_until(started.as_mut()).await?;
+        let started = started.map_err(|error| SessionError::Snapshot(error.to_string()))?;
+        self.send_fullresync(&started.point).await?;
+        let StartedSnapshot { reader, body, point } = started;
+        tokio::select! {
+            biased;
+            result = self.send_snapshot(body, &reader) => result?,
+            never = pace_full_sync(&node, &replica, point.offset) => return never,
+        }
+        Ok(reader)
+    }
+
+    async fn send_snapshot(
+        &mut self,
+        body: RdbBody,
+        reader: &LogReader,
+    ) -> Result<(), SessionError> {
+        match body {
+            RdbBody::Streamed { mark, mut chunks } => {
+                self.write_all(&[b"$EOF:", &mark[..], b"\r\n"].concat()).await?;
+                let mut rdb_sender = self.rdb_sender()?;
+                while let Some(chunk) = self.next_chunk(&mut chunks, reader).await? {
+                    self.send(&mut rdb_sender, chunk.map_err(SessionError::Snapshot)?).await?;
+                }
+                self.finish(rdb_sender).await?;
+                self.write_all(&mark).await?;
+                self.wait_for_ack(reader).await?;
+            }
+            RdbBody::Spooled(spooled) => {
+                let mut spooled = std::pin::pin!(spooled);
+                let spool = self.keep_alive_until(spooled.as_mut()).await?;
+                let (file, len) = spool
+                    .map_err(|_| "its thread exited".to_owned())
+                    .and_then(|spool| spool)
+                    .map_err(SessionError::Snapshot)?;
+                self.replica.set_state(ReplicaState::Sending);
+                self.write_all(format!("${len}\r\n").as_bytes()).await?;
+                self.send_file(&file, len).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn send_fullresync(&self, point: &StreamPoint) -> Result<(), SessionError> {
+        if self.request.psync {
+            let line = format!("+FULLRESYNC {} {}\r\n", point.id, point.offset);
+            self.write_all(line.as_bytes()).await?;
+        }
+        Ok(())
+    }
+
+    /// Sends an RDB without keys (`rdb-filter-only`), which is ready immediately.
+    async fn sync_without_keys(&mut self) -> Result<LogReader, SessionError> {
+        let node = self.node.clone();
+        let mut prepared = PreparedSnapshot::new(&node, Arc::default());
+        let with_functions = self.replica.peer.rdb_filter == RdbFilter::Functions;
+        let new_id = random_id();
+        let (reader, point, data) = node
+            .barrier
+            .run(|| {
+                let (reader, point) = node.replication.attach_reader(new_id);
+                (reader, point, prepared.empty_rdb(point, with_functions))
+            })
+            .await;
+        self.send_fullresync(&point).await?;
+        if self.replica.peer.supports_eof {
+            let mark = new_eof_mark();
+            self.write_all(&[b"$EOF:", &mark[..], b"\r\n", &data[..], &mark[..]].concat()).await?;
+            self.wait_for_ack(&reader).await?;
+        } else {
+            self.write_all(&[format!("${}\r\n", data.len()).as_bytes(), &data].concat()).await?;
+        }
+        Ok(reader)
+    }
+
+    /// Half-closes the link of an RDB-only replica and waits for it to close. Closing with unread
+    /// input would reset the connection and lose in-flight data.
+    async fn close_gracefully(&mut self) -> Result<(), SessionError> {
+        tracing::info!(replica = self.replica.ip, "RDB-only transfer complete, closing the link");
+        let Some(socket) = self.connection.stream.plain_socket() else { return Ok(()) };
+        SockRef::from(&socket).shutdown(std::net::Shutdown::Write)?;
+        match timeout(CLOSE_TIMEOUT, self.until_closed()).await {
+            Ok(SessionError::Closed) | Err(_) => Ok(()),
+            Ok(error) => Err(error),
+        }
+    }
+
+    /// Drains the replica's input until it disconnects.
+    async fn until_closed(&mut self) -> SessionError {
+        loop {
+            if let Err(error) = self.connection.stream.readable().await {
+                return error.into();
+            }
+            if let Err(ended) = self.receive() {
+                return ended;
+            }
+        }
+    }
+
+    /// The next RDB chunk. Fails if the log has exceeded the replica's lag limit in the meantime.
+    async fn next_chunk(
+        &mut self,
+        chunks: &mut mpsc::Receiver<Chunk>,
+        reader: &LogReader,
+    ) -> Result<Option<Chunk>, SessionError> {
+        loop {
+            let stream = &self.connection.stream;
+            tokio::select! {
+                biased;
+                chunk = chunks.recv() => return Ok(chunk),
+                ready = stream.readable() => {
+                    ready?;
+                    self.receive()?;
+                }
+                _ = self.ticks.tick() => {
+                    if reader.is_lost() {
+                        return Err(SessionError::TooFarBehind);
+                    }
+                }
+            }
+        }
+    }
+
+    async fn send_file(&mut self, file: &SpoolFile, len: u64) -> Result<(), SessionError> {
+        let mut file = file.reader()?;
+        let mut rdb_sender = self.rdb_sender()?;
+        let mut at = 0;
+        while at < len {
+            let chunk_len = usize::try_from(len - at).unwrap_or(usize::MAX).min(CHUNK_BYTES);
+            let mut chunk = vec![0; chunk_len];
+            // The file was just written, so this read hits the page cache.
+            file.read_exact(&mut chunk)?;
+            self.send(&mut rdb_sender, Arc::new(chunk)).await?;
+            at += chunk_len as u64;
+        }
+        self.finish(rdb_sender).await
+    }
+
+    /// Starts the RDB sender thread. Returns `None` with TLS, where the worker must encrypt the
+    /// data.
+    fn rdb_sender(&self) -> Result<Option<RdbSender>, SessionError> {
+        let start = |socket| RdbSender::start(socket, self.repl_timeout());
+        Ok(self.connection.stream.plain_socket().map(start).transpose()?)
+    }
+
+    async fn send(
+        &self,
+        rdb_sender: &mut Option<RdbSender>,
+        chunk: Arc<Vec<u8>>,
+    ) -> Result<(), SessionError> {
+        match rdb_sender {
+            Some(rdb_sender) => {
+                self.on_written(chunk.len());
+                rdb_sender.send(chunk).await.map_err(SessionError::from_send_error)
+            }
+            None => self.write_all(&chunk).await,
+        }
+    }
+
+    async fn finish(&self, rdb_sender: Option<RdbSender>) -> Result<(), SessionError> {
+        match rdb_sender {
+            Some(rdb_sender) => rdb_sender.finish().await.map_err(SessionError::from_send_error),
+            None => Ok(()),
+        }
+    }
+
+    /// Awaits a slow operation while sending empty lines as keepalives.
+    async fn keep_alive_until<T>(
+        &mut self,
+        mut future: Pin<&mut impl Future<Output = T>>,
+    ) -> Result<T, SessionError> {
+        loop {
+            let stream = &self.connection.stream;
+            tokio::select! {
+                result = &mut future => return Ok(result),
+                ready = stream.readable() => {
+                    ready?;
+                    self.receive()?;
+                }
+                () = self.replica.notify.notified() => self.check_disconnect()?,
+                _ = self.ticks.tick() => {
+                    // A node stalled in the barrier must not send keepalives.
+                    drop(self.connection.worker.participant.enter());
+                    self.write_all(KEEPALIVE).await?;
+                }
+            }
+        }
+    }
+
+    /// Waits for the first acknowledgement before streaming. A replica looks for the EOF marker at
+    /// the end of its input, so further bytes would hide it.
+    async fn wait_for_ack(&mut self, reader: &LogReader) -> Result<(), SessionError> {
+        if self.replica.peer.rdb_only {
+            return Ok(());
+        }
+        // Loading has no time limit as long as the replica sends keepalives.
+        let mut last_io = Instant::now();
+        while !self.has_acked {
+            let stream = &self.connection.stream;
+            tokio::select! {
+                ready = stream.readable() => {
+                    ready?;
+                    self.receive()?;
+                    last_io = Instant::now();
+                }
+                () = self.replica.notify.notified() => self.check_disconnect()?,
+                _ = self.ticks.tick() => {
+                    if reader.is_lost() {
+                        return Err(SessionError::TooFarBehind);
+                    }
+                    if last_io.elapsed() > self.repl_timeout() {
+                        return Err(SessionError::TimedOut);
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    // --- the log
+
+    async fn stream(&mut self, mut reader: LogReader) -> Result<(), SessionError> {
+        let framed = self.replica.peer.member.is_some();
+        let mut out = Vec::new();
+        let mut written = 0;
+        let mut over_soft_since = None;
+        let mut lag_before = u64::MAX;
+        loop {
+            if written == out.len() {
+                out.clear();
+                written = 0;
+                self.fill(&mut reader, framed, &mut out)?;
+                self.replica.output_bytes.store(out.capacity() as u64, Ordering::Relaxed);
+            }
+            match self.next_event(&reader, written < out.len()).await? {
+                Event::Received => self.receive()?,
+                Event::Writable => written += self.write_some(&out[written..])?,
+                Event::LogReady => {
+                    yield_to_coalesce(&reader, &mut lag_before, self.ack_requested.is_some()).await
+                }
+                Event::Notified => self.check_disconnect()?,
+                Event::Tick => self.check_lag(&reader, &mut over_soft_since)?,
+            }
+        }
+    }
+
+    /// Fills the output buffer: any pending lease ping, then new log bytes.
+    fn fill(
+        &mut self,
+        reader: &mut LogReader,
+        framed: bool,
+        out: &mut Vec<u8>,
+    ) -> Result<(), SessionError> {
+        if framed && let Some(ping) = self.replica.pending_ping.lock().take() {
+            let role = &self.node.role;
+            // The replica takes its data for current once it reaches this offset. Without a lease,
+            // a new master may have later writes.
+            let end = if role.holds_lease(role.load()) {
+                self.node.replication.log.end()
+            } else {
+                slotward_replication::Freshness::NO_LEASE
+            };
+            push_stamp_frame(out, ping.sent.0, ping.lease.0, end);
+        }
+        let is_nothing_new = reader.lag_bytes() == 0 && !reader.is_lost();
+        if is_nothing_new || self.coalesce_until(reader).is_some() {
+            return Ok(());
+        }
+        let frame = framed.then(|| begin_stream_frame(out));
+        let read = reader.read(CHUNK_BYTES, out).map_err(|_| SessionError::TooFarBehind)?;
+        // Bytes logged under a new replication ID must not reach a replica that knows only the old
+        // ID, or its next partial resync would fail.
+        self.check_disconnect()?;
+        if let Some(pacer) = &mut self.pacer {
+            pacer.on_sent(reader.position());
+        }
+        if let Some(begin) = frame {
+            end_stream_frame(out, begin);
+            debug_assert!(read > 0, "stream frame must not be empty");
+            let is_awaited = self.node.in_sync.is_used(&self.node);
+            self.ack_requested = is_awaited.then(|| (reader.position(), Instant::now()));
+            if is_awaited {
+                push_ack_request_frame(out);
+            }
+        }
+        Ok(())
+    }
+
+    /// While an acknowledgement is outstanding, new writes are batched for the next send. Returns
+    /// the deadline, which the runtime's timer rounds up to a millisecond.
+    fn coalesce_until(&self, reader: &LogReader) -> Option<Instant> {
+        let (offset, requested_at) = self.ack_requested?;
+        let until = requested_at + COALESCE_WINDOW;
+        let coalesces = self.replica.acked() < offset
+            && reader.lag_bytes() < CHUNK_BYTES as u64
+            && Instant::now() < until;
+        coalesces.then_some(until)
+    }
+
+    async fn next_event(
+        &mut self,
+        reader: &LogReader,
+        has_pending_output: bool,
+    ) -> Result<Event, SessionError> {
+        let stream = &self.connection.stream;
+        let coalesce_until = self.coalesce_until(reader);
+        let log_ready = async {
+            if let Some(until) = coalesce_until {
+                tokio::time::sleep_until(until).await;
+            }
+            std::future::poll_fn(|context| {
+                if has_pending_output { Poll::Pending } else { reader.poll_ready(context) }
+            })
+            .await;
+        };
+        tokio::select! {
+            ready = stream.readable() => ready.map(|()| Event::Received).map_err(SessionError::Io),
+            ready = stream.writable(), if has_pending_output => {
+                ready.map(|()| Event::Writable).map_err(SessionError::Io)
+            }
+            () = log_ready => Ok(Event::LogReady),
+            () = self.replica.notify.notified() => Ok(Event::Notified),
+            _ = self.ticks.tick() => Ok(Event::Tick),
+        }
+    }
+
+    fn check_disconnect(&self) -> Result<(), SessionError> {
+        if self.replica.must_disconnect.load(Ordering::Acquire) {
+            Err(SessionError::RoleChanged)
+        } else {
+            Ok(())
+        }
+    }
+
+    fn check_lag(
+        &self,
+        reader: &LogReader,
+        over_since: &mut Option<Instant>,
+    ) -> Result<(), SessionError> {
+        let timed_out = Duration::from_secs(self.replica.lag_seconds()) > self.repl_timeout();
+        // A `SYNC` client sends no acknowledgements.
+        if self.request.psync && timed_out {
+            return Err(SessionError::TimedOut);
+        }
+        let live = self.node.live.load();
+        let limit = live.settings.client_output_buffer_limit.replica;
+        // A partial resync may legitimately start a whole backlog behind, and a full sync further.
+        let is_catching_up = self.pacer.as_ref().is_some_and(StreamPacer::is_effective);
+        if limit.soft_bytes == 0
+            || reader.lag_bytes() <= limit.soft_bytes.max(live.backlog_bytes())
+            || is_catching_up
+        {
+            *over_since = None;
+            return Ok(());
+        }
+        let since = over_since.get_or_insert_with(Instant::now);
+        if since.elapsed() > Duration::from_secs(limit.soft_seconds) {
+            return Err(SessionError::TooFarBehind);
+        }
+        Ok(())
+    }
+
+    fn repl_timeout(&self) -> Duration {
+        Duration::from_secs(self.node.live.load().settings.repl_timeout)
+    }
+
+    // --- the socket
+
+    /// Writes all bytes. Fails if the replica accepts nothing for `repl-timeout`.
+    async fn write_all(&self, bytes: &[u8]) -> Result<(), SessionError> {
+        let mut remaining = bytes;
+        while !remaining.is_empty() {
+            match timeout(self.repl_timeout(), self.connection.stream.writable()).await {
+                Ok(ready) => ready?,
+                Err(_) => return Err(SessionError::TimedOut),
+            }
+            let chunk = &remaining[..remaining.len().min(WRITE_BYTES_PER_TURN)];
+            remaining = &remaining[self.write_some(chunk)?..];
+            tokio::task::yield_now().await;
+        }
+        Ok(())
+    }
+
+    /// Writes without blocking.
+    fn write_some(&self, bytes: &[u8]) -> io::Result<usize> {
+        let written = try_write(&self.connection.stream, bytes)?;
+        self.on_written(written);
+        Ok(written)
+    }
+
+    /// During a full sync, any traffic shows that the replica is at work.
+    fn on_traffic(&self) {
+        if self.pacer.is_none() {
+            self.replica.write_limit.record_progress();
+        }
+    }
+
+    fn on_written(&self, bytes: usize) {
+        self.on_traffic();
+        self.connection.client.bytes_out.add(bytes as u64);
+        self.node.stats.shared.replication_out.fetch_add(bytes as u64, Ordering::Relaxed);
+    }
+
+    /// Reads available input and processes its acknowledgements.
+    fn receive(&mut self) -> Result<(), SessionError> {
+        let mut chunk = [0; 4096];
+        loop {
+            match self.connection.stream.try_read(&mut chunk) {
+                Ok(0) => return Err(SessionError::Closed),
+                Ok(read) => {
+                    self.on_traffic();
+                    self.connection.client.bytes_in.add(read as u64);
+                    self.input.buffer.extend_from_slice(&chunk[..read]);
+                    if self.input.buffer.len() > INPUT_BYTES_MAX {
+                        self.parse_input()?;
+                    }
+                }
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
+                Err(error) => return Err(error.into()),
+            }
+        }
+        self.parse_input()
+    }
+
+    fn parse_input(&mut self) -> Result<(), SessionError> {
+        let mut buffer = std::mem::take(&mut self.input.buffer);
+        let mut at = 0;
+        loop {
+            let mut spans = Vec::new();
+            self.input.decoder = CommandDecoder::default();
+            let decoded =
+                self.input.decoder.decode(&mut buffer, at, &mut spans, &Limits::UNAUTHENTICATED);
+            match decoded.map_err(|_| SessionError::Protocol)? {
+                Decoded::Incomplete { .. } => break,
+                Decoded::Command { end } => {
+                    self.on_command(Args::new(&buffer, &spans))?;
+                    at = end;
+                }
+            }
+        }
+        buffer.drain(..at);
+        if buffer.len() > INPUT_BYTES_MAX {
+            return Err(SessionError::Protocol);
+        }
+        self.input.buffer = buffer;
+        Ok(())
+    }
+
+    fn on_command(&mut self, args: Args<'_>) -> Result<(), SessionError> {
+        if args.is_empty() {
+            // A keepalive.
+            return Ok(());
+        }
+        let table = &self.node.commands;
+        match table.find(args) {
+            CommandLookup::Command(id) if table.info(id).flags.contains(Flags::REPLICA_LINK) => {}
+            CommandLookup::Command(id) => {
+                return Err(SessionError::UnexpectedCommand(
+                    table.registry().full_name(id).to_owned(),
+                ));
+            }
+            _ => return Err(SessionError::UnexpectedCommand("unknown".to_owned())),
+        }
+        if args.get(3) == Some(INDEXING_OPTION) {
+            self.reports_indexing = true;
+            return Ok(());
+        }
+        // Handshake options cannot change during the link.
+        let mut peer = self.replica.peer.clone();
+        let Replconf::Ack { offset, stamp, durable } = peer.on_replconf(args.from(1), None) else {
+            return Ok(());
+        };
+        // An offset beyond the log's end would acknowledge future writes.
+        let offset = offset.min(self.node.replication.log.end());
+        self.has_acked = true;
+        self.replica
+            .is_indexing
+            .store(std::mem::take(&mut self.reports_indexing), Ordering::Relaxed);
+        self.replica.acknowledge(offset);
+        if let Some(pacer) = &mut self.pacer {
+            pacer.on_ack(offset);
+        }
+        let durable = durable.map(|durable| durable.min(offset));
+        self.replica.set_durable(durable);
+        self.node.replication.replicas.ack_notify.notify_waiters();
+        // Rule 8: the acknowledgement counts for the node, incarnation and epoch of the handshake,
+        // whatever the current epoch is.
+        let Some(member) = self.replica.peer.member else { return Ok(()) };
+        let epoch = member.epoch;
+        let from = slotward_topology::Member { node: member.node, incarnation: member.incarnation };
+        let needs_fsync = self.node.live.load().settings.insync_durable;
+        // If only fsynced bytes count, a replica without an AOF confirms nothing.
+        let effective_offset = if needs_fsync { durable.unwrap_or(ReplOffset(0)) } else { offset };
+        let end = self.node.replication.offset();
+        self.node.in_sync.successors.on_ack(epoch, from, offset, end);
+        self.node.in_sync.on_ack(epoch, from, effective_offset);
+        if let Some(sent) = stamp {
+            // A replica with a stalled disk lags, and leaves the in-sync set.
+            let has_aof = self.replica.durable().is_some();
+            let offset = if has_aof && self.node.in_sync.is_used(&self.node) {
+                effective_offset
+            } else {
+                offset
+            };
+            let ack = LeaseAck { from, epoch, sent: Millis(sent), offset };
+            self.node.replication.emit_event(NodeEvent::LeaseAck(ack));
+        }
+        Ok(())
+    }
+}
+
+/// Yields so that other connections' writes are coalesced into the next send. Yields only once if
+/// clients wait for the replica, and not at all if a large lag is growing.
+async fn yield_to_coalesce(reader: &LogReader, lag_before: &mut u64, is_awaited: bool) {
+    let is_small = |lag| lag < CHUNK_BYTES as u64;
+    let mut lag = reader.lag_bytes();
+    if !is_small(lag) {
+        if lag < *lag_before {
+            *lag_before = lag;
+            tokio::task::yield_now().await;
+        }
+        return;
+    }
+    *lag_before = u64::MAX;
+    let started_at = Instant::now();
+    loop {
+        tokio::task::yield_now().await;
+        let new_lag = reader.lag_bytes();
+        if is_awaited
+            || new_lag == lag
+            || !is_small(new_lag)
+            || started_at.elapsed() > COALESCE_WINDOW
+        {
+            return;
+        }
+        lag = new_lag;
+    }
+}
+
+fn try_write(stream: &Stream, bytes: &[u8]) -> io::Result<usize> {
+    match stream.try_write(bytes) {
+        Ok(0) => Err(io::ErrorKind::WriteZero.into()),
+        Ok(written) => Ok(written),
+        Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(0),
+        Err(error) => Err(error),
+    }
+}
+
+/// Appends periodic `PING`s to the stream, so that they also reach sub-replicas.
+pub(crate) async fn keep_alive(worker: Rc<Worker>) {
+    let node = worker.node.clone();
+    let mut ticks = ticks();
+    let mut last_ping = Instant::now();
+    let mut no_replicas_since = Instant::now();
+    loop {
+        ticks.tick().await;
+        let (period, ttl) = {
+            let settings = &node.live.load().settings;
+            (settings.repl_ping_replica_period, settings.repl_backlog_ttl)
+        };
+        if !node.replication.replicas.all().is_empty() {
+            no_replicas_since = Instant::now();
+        } else if ttl > 0 && no_replicas_since.elapsed() > Duration::from_secs(ttl) {
+            node.replication.free_backlog(&node).await;
+        }
+        if last_ping.elapsed() < Duration::from_secs(period) {
+            continue;
+        }
+        last_ping = Instant::now();
+        if node.replication.is_propagating() && node.replication.replicas.count_online(|_| true) > 0
+        {
+            let _barrier_guard = worker.participant.enter();
+            // Do not append without a lease: a new master may already be writing from this offset.
+            if !node.role.holds_lease(node.role.load()) {
+                continue;
+            }
+            node.replication.append_control(&[b"PING"]);
+        }
+    }
+}

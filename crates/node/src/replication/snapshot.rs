@@ -1,0 +1,351 @@
+//! Full syncs: replicas that request one at about the same time share a snapshot.
+//!
+//! Replicas that support an EOF marker get the RDB as it is generated; for the others it is spooled
+//! to a file first. If streaming replicas are slow enough to cause memory pressure, the rest spills
+//! to a file too.
+
+use std::io::{self, Read};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use slotward_encryption::{SpoolFile, key_store};
+use slotward_node_base::platform::clock;
+use slotward_node_base::platform::random::{random_bytes, random_id};
+use slotward_rdb::Dialect;
+use slotward_replication::{LogReader, Peer, StreamPoint};
+use tokio::sync::{mpsc, oneshot};
+
+use crate::node::Node;
+use crate::persistence::snapshot::{PreparedSnapshot, Pressure, Progress, Snapshot};
+
+/// Chunks queued per replica before the snapshot thread blocks.
+const QUEUED_CHUNKS_MAX: usize = 8;
+/// Poll interval while waiting for the slowest replica.
+const SEND_POLL_INTERVAL: Duration = Duration::from_millis(1);
+/// Chunk size for sending spilled data.
+const SPILLED_CHUNK_BYTES: usize = 256 << 10;
+/// Below this key count a full sync is quick, so the default delay is skipped.
+const DELAY_KEYS_MIN: u64 = 1_000_000;
+/// The default `repl-diskless-sync-delay`, in seconds.
+const DEFAULT_DELAY_S: u64 = 5;
+/// Poll interval during the delay.
+const DELAY_POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// An RDB chunk, or the error that ended the snapshot.
+pub(super) type Chunk = Result<Arc<Vec<u8>>, String>;
+/// The whole data set in a file, and its length.
+type Spool = Result<(Arc<SpoolFile>, u64), String>;
+
+/// The transfer mode of a replica's RDB.
+pub(crate) enum RdbBody {
+    /// Streamed as it is generated, and terminated by a marker.
+    Streamed {
+        /// The random EOF marker.
+        mark: [u8; 40],
+        /// The RDB chunks.
+        chunks: mpsc::Receiver<Chunk>,
+    },
+    /// Spooled to a file, and sent once complete.
+    Spooled(oneshot::Receiver<Spool>),
+}
+
+/// A snapshot that has begun.
+pub(crate) struct StartedSnapshot {
+    /// The snapshot's position in the stream.
+    pub(crate) point: StreamPoint,
+    /// Reads the log from that position.
+    pub(crate) reader: LogReader,
+    /// The data set.
+    pub(crate) body: RdbBody,
+}
+
+struct WaitingReplica {
+    supports_eof: bool,
+    /// `None` for that of `rdb-dialect`.
+    dialect: Option<Dialect>,
+    start_tx: oneshot::Sender<StartedSnapshot>,
+}
+
+/// Replicas that wait for the next snapshot.
+#[derive(Default)]
+pub(crate) struct FullSyncs {
+    waiting: Mutex<Vec<WaitingReplica>>,
+    /// Snapshots in progress.
+    running: Mutex<Vec<Arc<Progress>>>,
+}
+
+impl FullSyncs {
+    /// Waits for the next snapshot, shared with other waiting replicas.
+    ///
+    /// # Errors
+    /// If the snapshot could not be started.
+    pub(crate) async fn join(
+        &self,
+        node: &Arc<Node>,
+        peer: &Peer,
+    ) -> Result<StartedSnapshot, oneshot::error::RecvError> {
+        let (start, started) = oneshot::channel();
+        let is_first = {
+            let mut waiting = self.waiting.lock();
+            // Valkey's format has no idempotency state.
+            let dialect = if peer.is_slotward {
+                Some(Dialect::Redis)
+            } else {
+                peer.supports_valkey_rdb.then_some(Dialect::Valkey)
+            };
+            waiting.push(WaitingReplica {
+                supports_eof: peer.supports_eof,
+                dialect,
+                start_tx: start,
+            });
+            waiting.len() == 1
+        };
+        if is_first {
+            let task_node = node.clone();
+            node.spawn_on_applier(move |_| start_shared_snapshot(task_node));
+        }
+        started.await
+    }
+
+    /// Whether a snapshot for replicas is being made.
+    pub(crate) fn is_running(&self) -> bool {
+        !self.running.lock().is_empty()
+    }
+
+    /// Cancels all running snapshots.
+    pub(super) fn stop(&self) {
+        self.running.lock().iter().for_each(|progress| progress.stop());
+    }
+
+    /// Whether a waiting replica needs a spooled RDB. As in Redis, such a snapshot starts
+    /// immediately: old tools expect the reply header without delay.
+    fn needs_spool(&self) -> bool {
+        self.waiting.lock().iter().any(|waiting| !waiting.supports_eof)
+    }
+
+    /// Number of connected replicas waiting for the next snapshot.
+    fn waiting_count(&self) -> usize {
+        self.waiting.lock().iter().filter(|waiting| !waiting.start_tx.is_closed()).count()
+    }
+}
+
+/// Whether more replicas may join before the snapshot begins (`repl-diskless-sync-delay`).
+fn should_delay(node: &Node, keys: u64, waited: Duration) -> bool {
+    let live = node.live.load();
+    let settings = &live.settings;
+    let delay = settings.repl_diskless_sync_delay;
+    let replicas_max = settings.repl_diskless_sync_max_replicas as usize;
+    let waiting = node.replication.full_syncs.waiting_count();
+    let is_full = replicas_max > 0 && waiting >= replicas_max;
+    // A second snapshot is cheap, so by default only a large data set is worth the delay.
+    let delay_applies = delay != DEFAULT_DELAY_S || keys > DELAY_KEYS_MIN;
+    settings.repl_diskless_sync
+        && waiting > 0
+        && !is_full
+        && !node.replication.full_syncs.needs_spool()
+        && delay_applies
+        && waited < Duration::from_secs(delay)
+}
+
+/// Waits for more replicas to join, then starts one snapshot per dialect.
+async fn start_shared_snapshot(node: Arc<Node>) {
+    let keys = node.keyspace.total_keys();
+    let started_at = Instant::now();
+    while should_delay(&node, keys, started_at.elapsed()) {
+        tokio::time::sleep(DELAY_POLL_INTERVAL).await;
+    }
+    let mut waiting = std::mem::take(&mut *node.replication.full_syncs.waiting.lock());
+    waiting.retain(|waiting| !waiting.start_tx.is_closed());
+    while let Some(dialect) = waiting.first().map(|first| first.dialect) {
+        start_snapshot(
+            node.clone(),
+            waiting.extract_if(.., |other| other.dialect == dialect).collect(),
+        )
+        .await;
+    }
+}
+
+async fn start_snapshot(node: Arc<Node>, waiting: Vec<WaitingReplica>) {
+    let count = waiting.len();
+    let progress = Arc::<Progress>::default();
+    node.replication.full_syncs.running.lock().push(progress.clone());
+    let mut prepared = PreparedSnapshot::new(&node, progress.clone());
+    if let Some(dialect) = waiting[0].dialect {
+        prepared.set_dialect(dialect);
+    }
+    let new_id = random_id();
+    let replication = &node.replication;
+    // The readers attach in the barrier action that starts the snapshot, so each write reaches a
+    // replica exactly once: in the snapshot, or in the stream after it.
+    let (readers, snapshot) = node
+        .barrier
+        .run(|| {
+            let is_master = !replication.is_following();
+            if is_master {
+                replication.log.activate(new_id);
+                replication.is_propagating.store(true, std::sync::atomic::Ordering::SeqCst);
+            }
+            let readers: Vec<(LogReader, StreamPoint)> =
+                (0..count).map(|_| replication.log.attach_at_end(is_master)).collect();
+            let (_, point) = readers[0];
+            let snapshot = prepared.begin(Some(point));
+            (readers, snapshot)
+        })
+        .await;
+    let mut sinks = ReplicaSinks::default();
+    for (waiting, (reader, point)) in waiting.into_iter().zip(readers) {
+        let body = sinks.open(waiting.supports_eof);
+        // A disconnected replica is detected when its chunk channel closes.
+        let _sent = waiting.start_tx.send(StartedSnapshot { point, reader, body });
+    }
+    let thread = std::thread::Builder::new().name("snapshot".into());
+    let running = RunningSnapshot { node: node.clone(), progress };
+    if let Err(error) = thread.spawn(move || run(&running, snapshot, sinks)) {
+        tracing::error!("cannot start the snapshot thread: {error}");
+    }
+}
+
+/// Keeps a snapshot registered as running until dropped.
+struct RunningSnapshot {
+    node: Arc<Node>,
+    progress: Arc<Progress>,
+}
+
+impl Drop for RunningSnapshot {
+    fn drop(&mut self) {
+        let mut running = self.node.replication.full_syncs.running.lock();
+        running.retain(|progress| !Arc::ptr_eq(progress, &self.progress));
+    }
+}
+
+/// The destinations of the RDB chunks.
+#[derive(Default)]
+struct ReplicaSinks {
+    streams: Vec<mpsc::Sender<Chunk>>,
+    spools: Vec<oneshot::Sender<Spool>>,
+    /// The spill file for slow replicas.
+    spill: Option<SpoolFile>,
+    /// Number of replicas still connected at the end.
+    served_count: usize,
+}
+
+impl ReplicaSinks {
+    fn open(&mut self, supports_eof: bool) -> RdbBody {
+        if supports_eof {
+            let (sender, chunks) = mpsc::channel(QUEUED_CHUNKS_MAX);
+            self.streams.push(sender);
+            RdbBody::Streamed { mark: new_eof_mark(), chunks }
+        } else {
+            let (sender, spooled) = oneshot::channel();
+            self.spools.push(sender);
+            RdbBody::Spooled(spooled)
+        }
+    }
+
+    fn is_empty(&self) -> bool {
+        self.streams.is_empty() && self.spools.is_empty()
+    }
+}
+
+/// A random 40-character EOF marker, with a negligible chance of occurring in the data.
+pub(super) fn new_eof_mark() -> [u8; 40] {
+    let mut mark = [0; 40];
+    for (pair, byte) in mark.chunks_exact_mut(2).zip(random_bytes::<20>()) {
+        pair.copy_from_slice(format!("{byte:02x}").as_bytes());
+    }
+    mark
+}
+
+/// Generates the snapshot on this thread, for all waiting replicas.
+fn run(running: &RunningSnapshot, snapshot: Snapshot, mut sinks: ReplicaSinks) {
+    let started_at = clock::boot_now();
+    let outcome = sinks.serve(&running.node, snapshot);
+    let took_ms = clock::boot_now().since(started_at).0;
+    match outcome {
+        Ok(bytes) => {
+            let replicas = sinks.served_count;
+            tracing::info!(bytes, replicas, took_ms, "a snapshot for replicas is complete");
+        }
+        Err(error) => {
+            tracing::warn!("a snapshot for replicas failed: {error}");
+            for stream in sinks.streams.drain(..) {
+                // Ignore replicas that have disconnected.
+                let _sent = stream.blocking_send(Err(error.to_string()));
+            }
+            for spool in sinks.spools.drain(..) {
+                let _sent = spool.send(Err(error.to_string()));
+            }
+        }
+    }
+}
+
+impl ReplicaSinks {
+    fn serve(&mut self, node: &Node, snapshot: Snapshot) -> io::Result<u64> {
+        let dir = node.live.load().settings.dir.clone();
+        let file = if self.spools.is_empty() { None } else { Some(spool_file(&dir)?) };
+        let bytes = snapshot.encode(|chunk| {
+            if let Some(file) = &file {
+                file.append(&chunk)?;
+            }
+            self.spools.retain(|spool| !spool.is_closed());
+            self.stream(chunk, &node.persistence.pressure, &dir)
+        })?;
+        self.served_count = self.streams.len() + self.spools.len();
+        if let Some(file) = file {
+            let file = Arc::new(file);
+            for spool in self.spools.drain(..) {
+                let _sent = spool.send(Ok((file.clone(), bytes)));
+            }
+        }
+        self.stream_spilled()?;
+        Ok(bytes)
+    }
+
+    /// Sends a chunk to the streaming replicas at the pace of the slowest. Spills to a file once
+    /// memory pressure rises.
+    fn stream(&mut self, chunk: Vec<u8>, pressure: &Pressure, dir: &str) -> io::Result<()> {
+        while self.spill.is_none() && self.streams.iter().any(|stream| stream.capacity() == 0) {
+            self.streams.retain(|stream| !stream.is_closed());
+            if pressure.is_urgent() {
+                tracing::info!("replicas are slow: the rest of their data set goes through a file");
+                self.spill = Some(spool_file(dir)?);
+            } else {
+                std::thread::sleep(SEND_POLL_INTERVAL);
+            }
+        }
+        match &self.spill {
+            Some(spill) => spill.append(&chunk)?,
+            None => self.send(chunk),
+        }
+        self.streams.retain(|stream| !stream.is_closed());
+        if self.is_empty() { Err(io::Error::other("no replica is left")) } else { Ok(()) }
+    }
+
+    fn send(&mut self, chunk: Vec<u8>) {
+        let chunk = Arc::new(chunk);
+        self.streams.retain(|stream| stream.blocking_send(Ok(chunk.clone())).is_ok());
+    }
+
+    /// Sends the spilled data.
+    fn stream_spilled(&mut self) -> io::Result<()> {
+        let Some(spill) = self.spill.take() else { return Ok(()) };
+        let mut spill = spill.reader()?;
+        while !self.streams.is_empty() {
+            let mut chunk = Vec::with_capacity(SPILLED_CHUNK_BYTES);
+            spill.by_ref().take(SPILLED_CHUNK_BYTES as u64).read_to_end(&mut chunk)?;
+            if chunk.is_empty() {
+                break;
+            }
+            self.send(chunk);
+        }
+        Ok(())
+    }
+}
+
+/// Creates an unlinked temporary file, which is freed when it is closed.
+pub fn spool_file(dir: &str) -> io::Result<SpoolFile> {
+    let suffix: String = new_eof_mark()[..16].iter().map(|byte| char::from(*byte)).collect();
+    let path = std::path::Path::new(dir).join(format!("temp-sync-{suffix}.rdb"));
+    SpoolFile::create(&path, key_store())
+}

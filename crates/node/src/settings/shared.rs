@@ -1,0 +1,131 @@
+//! Cluster-wide settings: `SLOTWARD SETTINGS`.
+//!
+//! They are stored in the sentinels' log, like users and functions. Each node caches them in its
+//! data directory, so that they apply from startup.
+
+use std::path::PathBuf;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use slotward_commands::CmdError;
+use slotward_config::{Config, Settings, SharedSettings};
+use slotward_encryption::key_store;
+use slotward_node_base::services::clients::Client;
+use slotward_topology::{SharedState, SharedStateKind};
+use tokio::sync::oneshot;
+
+use crate::cluster::control::{self, update_shared_state};
+use crate::execution::worker::Worker;
+use crate::node::Node;
+
+/// Returns the version and contents of the shared settings in this node's topology.
+pub fn current(node: &Node) -> (u64, SharedSettings) {
+    let map = node.cluster.slot_map.load();
+    let shared_state = map.topology().shared_state(SharedStateKind::Settings);
+    (shared_state.version, SharedSettings::parse(&String::from_utf8_lossy(&shared_state.payload)))
+}
+
+/// Changes the shared settings on behalf of `author`. Returns once this node has applied them.
+///
+/// # Errors
+/// If there are no sentinels, a setting cannot be shared or is invalid on this node, or the
+/// sentinels reject the change.
+pub async fn change(
+    node: &Node,
+    author: String,
+    edit: impl Fn(&mut SharedSettings) -> Result<(), CmdError>,
+) -> Result<(), CmdError> {
+    if !control::has_sentinels(node) {
+        return Err(CmdError::text(
+            "ERR This node has no sentinels: CONFIG SET changes its settings",
+        ));
+    }
+    update_shared_state(node, author, SharedStateKind::Settings, || {
+        let (version, mut shared) = current(node);
+        edit(&mut shared)?;
+        // Validate locally: a value that is invalid here is probably invalid everywhere.
+        let (_, problems) = node.config.current.lock().clone().apply_shared(&shared);
+        match problems.first() {
+            Some(problem) => Err(CmdError::Other(problem.to_string().into())),
+            None => Ok((version, shared.to_text().into_bytes(), ())),
+        }
+    })
+    .await
+}
+
+/// Propagates a `CONFIG SET` of a shared secret to the cluster. Otherwise a restart would restore
+/// the old value.
+pub fn update_secrets(node: &Node, client: &Arc<Client>, pairs: &[(&str, &str)]) {
+    for (name, value) in pairs {
+        let Some(row) = slotward_config::find(name).filter(|row| row.secret) else { continue };
+        if !current(node).1.iter().any(|(shared, old)| shared == row.name && old != *value) {
+            continue;
+        }
+        let client = Arc::clone(client);
+        let value = (*value).to_owned();
+        node.spawn_on(0, move |worker| async move {
+            let edit = |shared: &mut SharedSettings| {
+                shared
+                    .set(row.name, &value)
+                    .map_err(|error| CmdError::Other(error.to_string().into()))
+            };
+            if let Err(error) = change(&worker.node, client.user_and_address(), edit).await {
+                tracing::warn!(%error, "the other nodes keep their {}", row.name);
+            }
+        });
+    }
+}
+
+/// Applies the shared settings, which override local settings.
+pub(crate) async fn apply_from_cluster(node: &Arc<Node>, shared_state: SharedState) {
+    let (sender, receiver) = oneshot::channel();
+    node.spawn_on_applier(move |worker| async move {
+        let path = path(&worker.node.live.load().settings);
+        worker.node.cache_shared_state(path, shared_state.payload.clone()).await;
+        apply_shared(
+            &worker,
+            &SharedSettings::parse(&String::from_utf8_lossy(&shared_state.payload)),
+        );
+        worker.node.config.shared_version.store(shared_state.version, Ordering::Release);
+        // The receiver is dropped at shutdown.
+        let _ignored = sender.send(());
+        worker.node.record_secrets().await;
+    });
+    let _ended = receiver.await;
+}
+
+fn apply_shared(worker: &Rc<Worker>, shared: &SharedSettings) {
+    let result = super::change(worker, |config| {
+        let (changed, problems) = config.apply_shared(shared);
+        problems.iter().for_each(|problem| tracing::error!("invalid shared setting: {problem}"));
+        Ok(changed)
+    });
+    if let Err(error) = result {
+        tracing::error!("cannot apply the shared settings: {error}");
+    }
+}
+
+/// The path of the cached shared settings.
+fn path(settings: &Settings) -> PathBuf {
+    format!("slotward-settings-{}.conf", settings.own_port()).into()
+}
+
+/// Deletes the cached shared settings after `CONFIG REWRITE`, if the node has left its sentinels.
+pub fn remove_cached(node: &Node) {
+    if !control::has_sentinels(node) {
+        // The file exists only if there have been shared settings.
+        let _ignored = key_store().remove(&path(&node.live.load().settings));
+    }
+}
+
+/// Reads the cached shared settings.
+pub fn cached(settings: &Settings) -> SharedSettings {
+    SharedSettings::parse(&key_store().read_to_string(&path(settings)).unwrap_or_default())
+}
+
+/// Loads the cached shared settings at startup.
+pub fn load_cached(config: &mut Config) {
+    let (_, problems) = config.apply_shared(&cached(config.settings()));
+    problems.iter().for_each(|problem| tracing::error!("invalid shared setting: {problem}"));
+}
