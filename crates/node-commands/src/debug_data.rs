@@ -126,7 +126,8 @@ async fn load_snapshot(
         let loaded =
             load::load(file, target, &live, ExpiredKeyPolicy::Keep, 2, &LoadProgress::default());
         // The receiver may have been dropped.
-        let _ignored = sender.send(loaded.map(|(metadata, ..)| (metadata.functions, staging)));
+        let _ignored = sender
+            .send(loaded.map(|(metadata, ..)| (metadata.parts.into_function_sources(), staging)));
     })?;
     let (functions, staging) = receiver.await.map_err(|_| LoadError::ThreadExited)??;
     let Some(staging) = staging else { return Ok(functions) };

@@ -8,18 +8,16 @@ use std::sync::mpsc::{self, Receiver, SyncSender, TrySendError};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use slotward_crdt::{Metadata, Note};
 use slotward_keyspace::{Db, DbIndex, ExpiryPolicy, Key, Keyspace, Locked};
 use slotward_node_base::platform::clock;
 use slotward_node_base::platform::threads::Yielder;
-use slotward_node_base::services::regions::active::NOTE_AUX;
 use slotward_rdb::{
-    Entry, Event, ModuleData, RawEntries, RdbError, RdbItem, ReadLimits, Reader, ReplicationAux,
+    Entry, Event, RawEntries, RdbError, RdbItem, ReadLimits, Reader, ReplicationAux,
 };
-use slotward_search::StoredSearch;
 use slotward_types::{ReplId, ReplOffset, Slot, UnixMillis};
 use smallvec::SmallVec;
 
+use super::parts::LoadedParts;
 use super::spill::Spill;
 use crate::node::live::LiveSettings;
 
@@ -35,9 +33,6 @@ const LOGGED_SKIPS_MAX: u64 = 10;
 /// The auxiliary field with the database that the stream has selected at the snapshot's offset. A
 /// replica relays its master's bytes, so no `SELECT` need follow its snapshot.
 pub(crate) const STREAM_DB_AUX: &str = "repl-stream-db";
-/// The auxiliary field in which Redis before version 7 stores a script. It occurs once per script.
-const SCRIPT_AUX: &[u8] = b"lua";
-
 /// The handling of already expired keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ExpiredKeyPolicy {
@@ -76,20 +71,14 @@ impl LoadProgress {
 }
 
 /// The contents of an RDB other than its keys.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub struct RdbMetadata {
     /// The replication position.
     pub(crate) repl_position: Option<ReplicationAux>,
     /// Auxiliary fields, by name.
     pub(crate) aux: BTreeMap<String, String>,
-    /// Source code of function libraries.
-    pub functions: Vec<Vec<u8>>,
-    /// Scripts that later commands may call by SHA. Redis before version 7 stored them in the RDB.
-    pub scripts: Vec<Vec<u8>>,
-    /// Search index definitions.
-    pub search: StoredSearch,
-    /// The metadata of an active region.
-    pub active: Option<Metadata>,
+    /// Functions, index definitions and the like.
+    pub parts: LoadedParts,
 }
 
 /// Why a data set could not be loaded.
@@ -300,20 +289,32 @@ impl<'l> Loader<'l> {
                 }
                 RdbItem::Event(Event::Entry(entry)) => self.insert(db, &mut vec![entry]),
                 RdbItem::Event(Event::End) => return Ok(()),
-                RdbItem::Event(Event::ModuleData(data)) => self.on_search(data, metadata)?,
-                RdbItem::Event(Event::Aux { name, value }) if name == NOTE_AUX.as_bytes() => {
-                    metadata.active.get_or_insert_default().apply(&Note::decode(&value)?);
-                    // The other region may have extended a TTL.
-                    self.drop_expired.store(false, Ordering::Relaxed);
-                }
-                RdbItem::Event(event) => self.on_metadata_event(event, metadata),
+                RdbItem::Event(event) => self.on_part_event(event, metadata)?,
             }
         }
     }
 
+    fn on_part_event(&self, event: Event, metadata: &mut RdbMetadata) -> Result<(), LoadError> {
+        let skippable = match &event {
+            Event::ModuleData(data) if self.live.settings.module_data == "skip" => {
+                Some(data.type_name.clone())
+            }
+            _ => None,
+        };
+        match (metadata.parts.read(event), skippable) {
+            (Ok(Some(event)), _) => self.on_metadata_event(event, metadata),
+            (Ok(None), _) if metadata.parts.need_expired_keys() => {
+                self.drop_expired.store(false, Ordering::Relaxed);
+            }
+            (Ok(None), _) => {}
+            (Err(_), Some(module)) => self.on_skipped_module_data(&module),
+            (Err(error), None) => return Err(error),
+        }
+        Ok(())
+    }
+
     fn on_metadata_event(&self, event: Event, metadata: &mut RdbMetadata) {
         match event {
-            Event::Aux { name, value } if name == SCRIPT_AUX => metadata.scripts.push(value),
             Event::Aux { name, value } => {
                 let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
                 metadata.aux.insert(text(&name), text(&value));
@@ -323,10 +324,10 @@ impl<'l> Loader<'l> {
                     self.drop_expired.store(false, Ordering::Relaxed);
                 }
             }
-            Event::Function(text) => metadata.functions.push(text),
             Event::Skipped { key, module } => self.progress.on_skipped(&key, module.as_deref()),
             Event::SkippedModuleData(module) => self.on_skipped_module_data(&module),
-            Event::ModuleData(_)
+            Event::Function(_)
+            | Event::ModuleData(_)
             | Event::Resize { .. }
             | Event::Select(_)
             | Event::Entry(_)
@@ -337,18 +338,6 @@ impl<'l> Loader<'l> {
     fn on_skipped_module_data(&self, module: &str) {
         self.progress.module_records.fetch_add(1, Ordering::Relaxed);
         tracing::warn!("skipping auxiliary data of module type {module}");
-    }
-
-    /// Reads search index definitions, which must be in a known format.
-    fn on_search(&self, data: ModuleData, metadata: &mut RdbMetadata) -> Result<(), LoadError> {
-        let module = data.type_name.clone();
-        match metadata.search.read(data) {
-            Err(_) if self.live.settings.module_data == "skip" => {
-                self.on_skipped_module_data(&module);
-                Ok(())
-            }
-            outcome => outcome.map_err(|error| LoadError::Search(error.to_string())),
-        }
     }
 
     /// Loads chunks until the queue closes or any thread fails.

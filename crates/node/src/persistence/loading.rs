@@ -20,9 +20,9 @@ use slotward_system::Folder;
 use slotward_types::Slot;
 use tokio::sync::oneshot;
 
-use crate::execution::script::{self, Functions};
 use crate::node::Node;
 use crate::persistence::load::{self, ExpiredKeyPolicy, LoadError, LoadProgress, RdbMetadata};
+use crate::persistence::parts::LoadedParts;
 use crate::persistence::{aof, rollback, saves, snapshot};
 
 /// Interval between progress log lines.
@@ -162,27 +162,17 @@ pub(crate) async fn load_rdb(
     });
     spawned.map_err(|_| LoadError::ThreadExited)?;
     let outcome = current.with_progress_log(receiver).await;
-    let (metadata, file, rest) = outcome.map_err(|_| LoadError::ThreadExited)??;
-    install_functions(node, metadata.functions.clone(), metadata.scripts.clone()).await?;
+    let (mut metadata, file, rest) = outcome.map_err(|_| LoadError::ThreadExited)??;
     node.load_positions(metadata.aux.get(POSITIONS_AUX));
-    node.replace_metadata(metadata.active.as_ref());
-    let search = node.search.apply_loaded(&metadata.search);
-    search.map_err(|error| LoadError::Search(error.to_string()))?;
+    install_parts(node, std::mem::take(&mut metadata.parts)).await?;
     Ok(LoadedRdb { metadata, file, trailing_bytes: rest })
 }
 
-/// Replaces the function libraries with the loaded ones, and caches the loaded scripts.
-async fn install_functions(
-    node: &Arc<Node>,
-    sources: Vec<Vec<u8>>,
-    scripts: Vec<Vec<u8>>,
-) -> Result<(), LoadError> {
+/// Runs on the applier, because functions are compiled in a worker's interpreter.
+async fn install_parts(node: &Arc<Node>, parts: LoadedParts) -> Result<(), LoadError> {
     let (sender, receiver) = oneshot::channel();
     node.spawn_on_applier(move |worker| async move {
-        script::cache_scripts(&worker, &scripts);
-        let functions = Functions::from_rdb(&worker, &sources).map_err(LoadError::Function);
-        let result =
-            functions.map(|libraries| worker.node.scripts.install_loaded(Arc::new(libraries)));
+        let result = parts.prepare(&worker).and_then(|parts| parts.install(&worker.node));
         // The receiver is gone if the process is shutting down.
         let _ignored = sender.send(result);
     });

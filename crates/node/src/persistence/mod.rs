@@ -6,6 +6,7 @@ pub mod disk_monitor;
 pub mod encryption;
 pub mod load;
 pub mod loading;
+pub(crate) mod parts;
 pub mod rollback;
 pub mod saves;
 pub(crate) mod snapshot;

@@ -25,7 +25,6 @@ use super::load::{self, Chunks, DropRequest, LoadedDataSet, Outcome, RoomMaker};
 use super::load_plan::{LoadPlan, OldData};
 use super::wire::Wire;
 use super::{KEEPALIVE, divergence};
-use crate::execution::script::{self, Functions};
 use crate::persistence::load::LoadError;
 use crate::persistence::loading::CurrentLoad;
 
@@ -93,10 +92,10 @@ impl Follower {
     ) -> Result<LoadedDataSet, LinkError> {
         tracing::info!("MASTER <-> REPLICA sync: receiving the RDB to disk");
         let start = |chunks| load::start_spooling(self.node.clone(), chunks);
-        let spooled = self.receive(wire, payload, start).await.inspect_err(|error| {
+        let mut spooled = self.receive(wire, payload, start).await.inspect_err(|error| {
             self.has_spool_failed.set(matches!(error, LinkError::Load(LoadError::Spool(_))));
         })?;
-        Functions::from_rdb(&self.worker, &spooled.functions).map_err(LoadError::Function)?;
+        std::mem::take(&mut spooled.parts).prepare(&self.worker)?;
         self.is_loading_file.set(true);
         tracing::info!("MASTER <-> REPLICA sync: Loading DB in memory");
         let mut outcome = load::start_from_file(self.node.clone(), spooled, room_maker)?;
@@ -187,26 +186,22 @@ impl Follower {
     /// Swaps the loaded data in.
     async fn install(
         &self,
-        loaded: LoadedDataSet,
+        mut loaded: LoadedDataSet,
         id: ReplId,
         offset: ReplOffset,
     ) -> Result<(), LinkError> {
         let node = &self.node;
         let replication = &self.node.replication;
         let keys = loaded.key_count;
-        let functions = Functions::from_rdb(&self.worker, &loaded.functions);
-        let functions = Arc::new(functions.map_err(LoadError::Function)?);
-        script::cache_scripts(&self.worker, &loaded.scripts);
+        let parts = std::mem::take(&mut loaded.parts).prepare(&self.worker)?;
         // The data, the position and the epoch change in one barrier action, so no command or
         // snapshot sees the new data at the old offset. Restarting the log also cuts off the AOF,
         // which is then rewritten from the new data.
         let old = node
             .barrier
             .run(|| {
-                node.scripts.install_loaded(functions.clone());
                 let old = node.keyspace.replace(&loaded.keyspace);
-                let search = node.search.apply_loaded(&loaded.search);
-                node.replace_metadata(loaded.active.as_ref());
+                let installed = parts.install(node);
                 node.replace_positions(loaded.positions.as_ref(), || {
                     replication.log.restart(id, offset, Some(loaded.stream_db));
                 });
@@ -219,16 +214,16 @@ impl Follower {
                     node.persistence.loading.end();
                 }
                 node.tracking.flush();
-                search.map(|()| old)
+                installed.map(|()| old)
             })
             .await;
         // The log already has the master's ID and offset, so a partial resync would leave the
         // indexes missing.
         self.link().needs_full_sync.store(old.is_err(), Ordering::Relaxed);
-        let old = old.map_err(|error| LoadError::Search(error.to_string()))?;
+        let old = old?;
         replication.is_unverified.store(false, Ordering::Relaxed);
         node.persistence.aof.note_synced_with_master();
-        node.housekeeping.lazy_free.drop_later((old, loaded));
+        node.housekeeping.lazy_free.drop_later((old, loaded, parts));
         // This node's own replicas hold the data that was just replaced.
         replication.replicas.disconnect_all();
         tracing::info!(keys, "MASTER <-> REPLICA sync: Finished with success");

@@ -9,7 +9,6 @@ use slotward_keyspace::{Detached, Keyspace};
 use slotward_node_base::platform::memory;
 use slotward_node_base::platform::threads::allow_preemption;
 use slotward_node_base::services::regions::POSITIONS_AUX;
-use slotward_search::StoredSearch;
 use tokio::sync::oneshot;
 
 use crate::node::Node;
@@ -18,6 +17,7 @@ use crate::persistence::load::{
     self, ExpiredKeyPolicy, LoadError, LoadProgress, RdbMetadata, STREAM_DB_AUX,
 };
 use crate::persistence::loading::CurrentLoad;
+use crate::persistence::parts::LoadedParts;
 use crate::replication::spool_file;
 
 /// Number of loader threads. Few, because the old data is still being served.
@@ -34,16 +34,10 @@ pub(crate) struct LoadedDataSet {
     pub(crate) stream_db: u16,
     /// The number of keys.
     pub(crate) key_count: u64,
-    /// Source code of the function libraries.
-    pub(crate) functions: Vec<Vec<u8>>,
-    /// Scripts that an old Redis master may call with `EVALSHA`.
-    pub(crate) scripts: Vec<Vec<u8>>,
-    /// Search index definitions.
-    pub(crate) search: StoredSearch,
+    /// Functions, index definitions and the like.
+    pub(crate) parts: LoadedParts,
     /// The slots' positions, if there is a second region.
     pub(crate) positions: Option<String>,
-    /// The metadata of an active region.
-    pub(crate) active: Option<slotward_crdt::Metadata>,
 }
 
 /// Receives the result of a loader thread.
@@ -54,8 +48,8 @@ pub(super) type Chunks = Box<dyn FnMut() -> Option<Vec<u8>> + Send>;
 /// A whole RDB in a temporary file.
 pub(super) struct SpooledRdb {
     file: SpoolFile,
-    /// Source code of the function libraries.
-    pub(super) functions: Vec<Vec<u8>>,
+    /// The parts, as far as the check has read them.
+    pub(super) parts: LoadedParts,
 }
 
 /// Asks the link to take the old data out of the keyspace.
@@ -139,7 +133,7 @@ pub(super) fn start_spooling(
         if let Some(error) = write_error {
             return Err(LoadError::Spool(error));
         }
-        Ok(SpooledRdb { file, functions: checked?.functions })
+        Ok(SpooledRdb { file, parts: checked?.parts })
     })
 }
 
@@ -219,15 +213,5 @@ fn load(
     let stream_db = metadata.aux.get(STREAM_DB_AUX).and_then(|db| db.parse().ok()).unwrap_or(0);
     let keys = progress.keys.load(Ordering::Relaxed);
     let positions = metadata.aux.get(POSITIONS_AUX).cloned();
-    let RdbMetadata { functions, scripts, search, active, .. } = metadata;
-    Ok(LoadedDataSet {
-        keyspace,
-        stream_db,
-        key_count: keys,
-        functions,
-        scripts,
-        search,
-        positions,
-        active,
-    })
+    Ok(LoadedDataSet { keyspace, stream_db, key_count: keys, parts: metadata.parts, positions })
 }

@@ -24,14 +24,13 @@ use slotward_node_base::platform::clock;
 use slotward_node_base::platform::threads::{Yielder, allow_preemption};
 use slotward_node_base::services::pressure::PendingEntry;
 use slotward_node_base::services::regions::POSITIONS_AUX;
-use slotward_node_base::services::regions::active::NOTE_AUX;
 use slotward_rdb::{Dialect, Preamble, RdbOptions, ReplicationAux, Section, Writer};
 use slotward_replication::StreamPoint;
 use slotward_topology::ShardId;
-use slotward_topology::SlotRanges;
 use slotward_types::{Epoch, Slot, slot_of};
 
 use crate::node::Node;
+use crate::persistence::parts::{self, LateFields};
 pub(crate) use save::{
     SaveError, SaveTarget, StartedSave, begin_save, begin_save_slots, remove_temp_files,
     temporary_name,
@@ -160,16 +159,13 @@ impl PreparedSnapshot {
                 .extra_aux
                 .extend(self.node.persistence.aof.snapshot_aux(self.node.stats.changes()));
         }
-        let metadata =
-            self.slots.is_none().then(|| self.node.metadata_snapshot(&SlotRanges::full()));
         self.options.field_ttls = keyspace.has_expiring_fields();
         let keys = keyspace.total_keys();
         let progress = self.progress;
         progress.keys_total.store(keys, Ordering::Relaxed);
         let section = || Section::new(RdbOptions { compress: false, ..self.options });
         let mut writer = Writer::new(&self.preamble, self.options);
-        self.node.scripts.functions.load().sources().for_each(|text| writer.function(text));
-        self.node.search.save(&mut writer);
+        let late_fields = parts::capture(&self.node, self.slots.is_none(), &mut writer);
         let sink = Arc::new(Sink {
             pressure: self.node.persistence.pressure.clone(),
             slots: self.slots,
@@ -184,7 +180,7 @@ impl PreparedSnapshot {
         self.node.measure_overhead();
         self.node.persistence.pressure.record_progress();
         let id = keyspace.begin_snapshot(sink.clone());
-        Snapshot { node: self.node, participant: self.participant, sink, id, progress, metadata }
+        Snapshot { node: self.node, participant: self.participant, sink, id, progress, late_fields }
     }
 }
 
@@ -313,8 +309,8 @@ pub(crate) struct Snapshot {
     participant: Participant,
     sink: Arc<Sink>,
     id: SnapshotId,
-    /// The metadata of an active region, until it is written.
-    metadata: Option<slotward_crdt::Snapshot>,
+    /// What the parts have left for this thread to write.
+    late_fields: Vec<LateFields>,
     progress: Arc<Progress>,
 }
 
@@ -343,8 +339,8 @@ impl Snapshot {
             pressure.record_progress();
             emit(chunk)
         };
-        for note in self.metadata.take().unwrap_or_default().into_notes() {
-            self.sink.writer.lock().aux(NOTE_AUX, &note.encode());
+        for (name, value) in std::mem::take(&mut self.late_fields).into_iter().flatten() {
+            self.sink.writer.lock().aux(name, &value);
             self.emit_chunks(&mut yielder, &mut emit)?;
         }
         self.scan(&mut cursor, &mut emit)?;
