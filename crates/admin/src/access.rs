@@ -223,7 +223,7 @@ impl Access {
     }
 
     /// The TLS settings for async clients.
-    pub(crate) fn security(&self) -> slotward_console::Security {
+    pub(crate) fn security(&self) -> slotward_client::Security {
         self.tls.security()
     }
 

@@ -185,10 +185,10 @@ impl TlsOptions {
     }
 
     /// The TLS settings for async clients.
-    pub(crate) fn security(&self) -> slotward_console::Security {
+    pub(crate) fn security(&self) -> slotward_client::Security {
         match self.client.get() {
-            Some(tool) => slotward_console::Security::Tool(tool.clone()),
-            None => slotward_console::Security::Plaintext,
+            Some(tool) => slotward_client::Security::Tool(tool.clone()),
+            None => slotward_client::Security::Plaintext,
         }
     }
 

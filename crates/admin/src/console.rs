@@ -11,7 +11,7 @@ use slotward_types::host_port;
 
 use crate::access::{Access, HEADING};
 use crate::client::any_bytes;
-use crate::cluster::print_line;
+use crate::output::print_line;
 
 /// Default seeds: the processes that `slotward cluster up` starts.
 const DEFAULT_SEEDS: [&str; 2] = ["127.0.0.1:7000", "127.0.0.1:26379"];
@@ -45,7 +45,7 @@ pub(crate) struct Options {
 
 /// Serves the console until interrupted.
 pub(crate) fn run(access: &Access, options: &Options) -> ExitCode {
-    crate::exit_code(serve(access, options))
+    crate::output::exit_code(serve(access, options))
 }
 
 /// Returns the login from the options, if they have a password or a client certificate.

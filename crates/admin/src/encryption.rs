@@ -10,7 +10,7 @@ use clap::Args;
 use slotward_encryption::{KeySet, key_store};
 use slotward_system::sync_folder;
 
-use crate::backup::{report, warn};
+use crate::output::{report, warn};
 use crate::stop;
 
 const CHUNK_BYTES: u64 = 1 << 20;

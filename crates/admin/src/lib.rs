@@ -12,19 +12,23 @@ mod backup;
 mod check;
 mod client;
 mod cluster;
+mod cluster_command;
 mod console;
+mod doctor;
 mod drill;
 mod encryption;
 mod migrate;
 mod modules;
 mod on_disk;
+mod output;
 mod profile;
+mod progress;
+mod rollback;
 mod stop;
 mod terminal;
 mod top;
 mod transfer;
 
-use std::io::Write;
 use std::process::ExitCode;
 
 use clap::Args;
@@ -34,6 +38,7 @@ pub use check::ReplayAof;
 pub use cluster::apply::{DesiredState, Outcome, Sharding};
 pub use cluster::capacity::DoesNotFit;
 pub use cluster::managed::{ManagedCluster, ShardSummary, Snapshot};
+use output::exit_code;
 use profile::Target;
 
 /// Set in the environment of a tool's temporary node, which must exit if the tool is killed.
@@ -45,13 +50,13 @@ pub struct ClusterCommand {
     #[command(flatten)]
     access: Access,
     #[command(subcommand)]
-    command: cluster::Command,
+    command: cluster_command::Command,
 }
 
 impl ClusterCommand {
     /// Runs the command, and prints its result.
     pub fn run(&self) -> ExitCode {
-        run_connected(&self.access, self.command.target(), &self.command, cluster::run)
+        run_connected(&self.access, self.command.target(), &self.command, cluster_command::run)
     }
 }
 
@@ -252,13 +257,13 @@ pub struct DoctorCommand {
     #[command(flatten)]
     access: Access,
     #[command(flatten)]
-    options: cluster::doctor::Doctor,
+    options: doctor::Doctor,
 }
 
 impl DoctorCommand {
     /// Runs the command, and prints its result.
     pub fn run(&self) -> ExitCode {
-        run_connected(&self.access, Target::Implicit, &self.options, cluster::doctor::run)
+        run_connected(&self.access, Target::Implicit, &self.options, doctor::run)
     }
 }
 
@@ -292,11 +297,4 @@ fn run_connected<O>(
         access.report_tls_mismatch();
     }
     code
-}
-
-/// Prints the error, if any.
-fn exit_code(outcome: anyhow::Result<()>) -> ExitCode {
-    let Err(error) = outcome else { return ExitCode::SUCCESS };
-    let _ = writeln!(std::io::stderr(), "Error: {error:#}");
-    ExitCode::FAILURE
 }

@@ -16,8 +16,8 @@ use super::restore::{Dataset, Definitions, Plan, Scratch};
 use super::state::Kind;
 use super::store::{self, StoreOptions, StoredObject};
 use super::{losses, progress_bar};
-use crate::cluster::print_line;
 use crate::modules::ModuleOptions;
+use crate::output::print_line;
 use crate::stop;
 
 /// Minimum age of leftovers: a directory with a newer file may belong to a running backup.

@@ -21,7 +21,7 @@ pub(crate) mod restore;
 mod retention;
 mod shard;
 pub(crate) mod state;
-mod store;
+pub(crate) mod store;
 mod take;
 mod trial;
 
@@ -35,7 +35,7 @@ use slotward_replication::StreamLimits;
 pub(crate) use archive::checksum;
 pub(crate) use check::{Options as CheckOptions, run as check};
 pub(crate) use restore::Options as RestoreOptions;
-pub(crate) use store::StoreOptions;
+use store::StoreOptions;
 pub(crate) use take::Options;
 
 use crate::access::Access;
@@ -70,15 +70,6 @@ pub(crate) fn newest(store: &str, options: &StoreOptions) -> anyhow::Result<Opti
         }
     }
     Ok(newest)
-}
-
-pub(crate) fn warn(text: &str) {
-    let _ignored = writeln!(std::io::stderr(), "Warning: {text}");
-}
-
-/// Prints progress. A closed stdout does not abort a backup.
-pub(crate) fn report(line: &str) {
-    let _ignored = crate::cluster::print_line(line);
 }
 
 fn progress_bar(label: String, bytes: u64) -> ProgressBar {

@@ -10,8 +10,8 @@ use jiff::Timestamp;
 use super::archive::{Archive, Corruption};
 use super::catalog::{self, Listing};
 use super::manifest::{HEAD, Head};
-use super::{removal, warn};
-use crate::cluster::print_line;
+use super::removal;
+use crate::output::{print_line, warn};
 
 /// The retention policy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

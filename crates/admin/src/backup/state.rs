@@ -162,7 +162,7 @@ pub(super) fn fetch_all(
             {
                 let what =
                     if kind == Kind::Indexes { "later changes of indexes" } else { kind.name() };
-                super::warn(&format!("the backup lacks {what}: {why}"));
+                crate::output::warn(&format!("the backup lacks {what}: {why}"));
             }
             content => _ = state.insert(kind, content?),
         }

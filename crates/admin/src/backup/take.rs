@@ -20,13 +20,14 @@ use super::follow::{Monitor, Queue, Uploader, request_marks};
 use super::link::LinkError;
 use super::manifest::{FORMAT, HEAD, Head, MANIFEST, Manifest};
 use super::pool::Pool;
+use super::removal;
 use super::retention::Retention;
 use super::shard::{Copier, CutNotice, Report};
 use super::state::{self, State};
 use super::store::{self, StoreOptions, UploadOptions};
-use super::{removal, report, warn};
 use crate::access::{Access, Topology};
 use crate::client::ClientError;
+use crate::output::{report, warn};
 use crate::stop;
 
 /// Maximum number of attempts. A failover during a backup restarts it.

@@ -13,7 +13,7 @@ use slotward_search::index_commands;
 use slotward_types::ModuleTypes;
 
 use super::aof::{AofFiles, describe};
-use crate::backup::warn;
+use crate::output::warn;
 
 /// Writes the commands to standard output.
 pub(super) fn print(log: &AofFiles) -> anyhow::Result<()> {

@@ -18,7 +18,7 @@ use slotward_rdb::{Event, ReadLimits, Reader};
 
 pub use self::aof::ReplayAof;
 use crate::backup;
-use crate::cluster::print_line;
+use crate::output::print_line;
 
 /// The subcommands of `check`.
 #[derive(Debug, Subcommand)]

@@ -3,8 +3,8 @@
 use anyhow::ensure;
 use slotward_encryption::Policy;
 
-use super::progress;
 use crate::access::Access;
+use crate::progress;
 
 /// Fails if one of `new_nodes` has no key while one of `members` requires encryption. Warns if the
 /// members allow that. A node that cannot be asked is left to `CLUSTER MEET`, which checks too.

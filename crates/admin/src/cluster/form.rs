@@ -11,6 +11,7 @@ use std::str::FromStr;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
+use clap::Args;
 use serde::Serialize;
 use slotward_resp::{ErrorCode, KnownError};
 use slotward_topology::cluster_nodes::{self, NodeLine};
@@ -20,15 +21,69 @@ use slotward_types::host_port;
 
 use super::placement;
 use super::process::{Instance, wait_until};
-use super::progress::Progress;
 use super::recover::guard::LOST_DIR_ADVICE;
-use super::status::Source;
+use super::status::{self, SentinelOptions, Source};
 use crate::access::Access;
 use crate::client::{Client, ClientError};
+use crate::output::print_line;
+use crate::progress::Progress;
 
 /// Timeout for a change of the topology. The first `CLUSTER MEET` starts embedded sentinels, which
 /// takes a dozen fsyncs in a row.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The options of `form`.
+#[derive(Debug, Clone, Args)]
+pub(crate) struct Form {
+    /// The nodes' announced addresses, masters first; defaults to --cluster
+    #[arg(value_name = "HOST:PORT")]
+    nodes: Vec<NodeAddress>,
+    /// Number of masters; the remaining nodes become their replicas
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=1000))]
+    masters: u16,
+    #[command(flatten)]
+    sentinels: SentinelOptions,
+    /// Timeout in seconds
+    #[arg(long, default_value_t = 120)]
+    timeout_s: u64,
+    /// Print the plan without executing it
+    #[arg(long)]
+    dry_run: bool,
+    /// Print the plan as JSON
+    #[arg(long)]
+    json: bool,
+}
+
+/// Runs `form`.
+pub(crate) fn form_cluster(access: &Access, options: &Form) -> anyhow::Result<()> {
+    let deadline = Instant::now() + Duration::from_secs(options.timeout_s);
+    let named = access.seeds().iter().map(|name| name.parse().map_err(anyhow::Error::msg));
+    let nodes = match &options.nodes[..] {
+        [] => named.collect::<anyhow::Result<Vec<_>>>()?,
+        nodes => nodes.to_vec(),
+    };
+    anyhow::ensure!(!nodes.is_empty(), "no nodes specified: list them as HOST:PORT, masters first");
+    let source =
+        &options.sentinels.source_or(access, nodes.iter().map(NodeAddress::address).collect());
+    let masters = usize::from(options.masters);
+    let spec = FormationSpec { access, nodes: &nodes, source, masters, deadline };
+    if options.dry_run || options.json {
+        spec.preflight(options.dry_run)?;
+        let missing = spec.remaining_steps()?;
+        print_line(&if options.json {
+            serde_json::to_string(&missing)?
+        } else {
+            missing.to_string()
+        })?;
+    }
+    if options.dry_run {
+        return Ok(());
+    }
+    let progress = Progress::new("Cluster", STEPS);
+    spec.run(&progress)?;
+    progress.finish("The cluster is formed.");
+    if options.json { Ok(()) } else { print_line(&status::table(source)?) }
+}
 
 /// A node's address, as reachable by this tool and by the sentinels.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -13,9 +13,10 @@ use jiff::Timestamp;
 use serde::Deserialize;
 use serde_json::Value;
 
+use super::CALL_TIMEOUT;
 use super::status::{SentinelOptions, Source};
-use super::{CALL_TIMEOUT, print_line};
 use crate::access::Access;
+use crate::output::print_line;
 
 /// Poll interval of `--follow`.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);

@@ -5,10 +5,11 @@ use std::time::{Duration, Instant};
 use anyhow::{bail, ensure};
 use clap::Args;
 
+use super::CALL_TIMEOUT;
 use super::apply::is_same_address;
 use super::status::{NodeReport, Report, SentinelOptions, ShardReport, Source};
-use super::{CALL_TIMEOUT, print_line};
 use crate::access::Access;
+use crate::output::print_line;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);

@@ -15,10 +15,10 @@ use sha2::{Digest, Sha256};
 use slotward_resp::Value;
 use slotward_resp::info::field;
 
-use super::progress::Progress;
 use super::status::{Report, SentinelOptions};
 use crate::access::Access;
 use crate::client::{Client, ClientError, any_bytes};
+use crate::progress::Progress;
 use crate::stop;
 
 /// Interval between checks that a node has the change.

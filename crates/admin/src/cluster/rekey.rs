@@ -11,11 +11,11 @@ use slotward_resp::ErrorCode;
 use slotward_resp::info::field;
 
 use super::doctor;
-use super::print_line;
-use super::progress::Progress;
 use super::status::SentinelOptions;
 use crate::access::Access;
 use crate::client::{Client, ClientError};
+use crate::output::print_line;
+use crate::progress::Progress;
 use crate::stop;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);

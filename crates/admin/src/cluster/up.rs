@@ -6,14 +6,32 @@ use std::process::Child;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
+use clap::Args;
 use slotward_config::Role;
 
 use super::form::{self, FormationSpec, NodeAddress};
+use super::layout::Layout;
 use super::process::{Instance, wait_until};
-use super::progress::Progress;
-use super::status::{SentinelOptions, Source};
-use super::{Layout, Up, print_line, status};
+use super::status::{self, SentinelOptions, Source};
 use crate::access::Access;
+use crate::output::print_line;
+use crate::progress::Progress;
+
+/// The options of `up`.
+#[derive(Debug, Clone, Args)]
+pub(crate) struct Up {
+    #[command(flatten)]
+    layout: Layout,
+    /// Timeout in seconds
+    #[arg(long, default_value_t = 120)]
+    timeout_s: u64,
+    /// Extra configuration file line for every data node; may be repeated
+    #[arg(long = "node-option", value_name = "'NAME VALUE'")]
+    node_options: Vec<String>,
+    /// Extra configuration file line for every sentinel; may be repeated
+    #[arg(long = "sentinel-option", value_name = "'NAME VALUE'")]
+    sentinel_options: Vec<String>,
+}
 
 /// Starts the cluster and waits until it is available.
 pub(crate) fn up(access: &Access, options: &Up) -> anyhow::Result<()> {

@@ -26,9 +26,9 @@ use slotward_types::Slot;
 
 use crate::access::Access;
 use crate::client::any_bytes;
-use crate::cluster::print_line;
-use crate::cluster::progress::Progress;
 use crate::cluster::status::{Report, SentinelOptions, ShardReport};
+use crate::output::print_line;
+use crate::progress::Progress;
 use load::{LoadConfig, ShardTarget};
 use outcome::{RoundReport, Summary};
 use round::Drill;

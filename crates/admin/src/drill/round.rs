@@ -11,8 +11,8 @@ use super::outcome::{Event, Loss, RoundReport, Span, millis};
 use super::target::{Action, Target};
 use super::undo::Undo;
 use crate::cluster::process::wait_until;
-use crate::cluster::progress::Progress;
 use crate::cluster::status::{Report, ShardReport, Source};
+use crate::progress::Progress;
 
 /// Time for which clients write before the fault and after recovery.
 const WARM_UP: Duration = Duration::from_millis(700);

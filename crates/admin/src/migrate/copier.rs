@@ -20,7 +20,7 @@ use super::changes::{Changes, Key, NewExpiry};
 use super::deployment::{Deployment, is_transient};
 use super::discovery::Product;
 use super::values::{SizedKey, Stored, describe};
-use crate::backup::warn;
+use crate::output::warn;
 
 /// The number of queued keys that one round copies.
 pub(super) const ROUND_KEYS: usize = 4096;

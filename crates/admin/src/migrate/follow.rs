@@ -19,7 +19,7 @@ use super::watch::Mechanism;
 use crate::access::Access;
 use crate::backup::restore::Scratch;
 use crate::backup::state::Argv;
-use crate::backup::{report, warn};
+use crate::output::{report, warn};
 use crate::stop;
 
 pub(super) const REPORT_INTERVAL: Duration = Duration::from_secs(5);

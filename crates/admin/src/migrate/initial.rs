@@ -20,7 +20,7 @@ use super::feed::{self, Feed};
 use super::follow::{Migration, REPORT_INTERVAL};
 use super::values::SizedKey;
 use crate::backup::restore::{Cluster, Dataset, Definitions, preflight};
-use crate::backup::{report, warn};
+use crate::output::{report, warn};
 use crate::stop;
 
 const UNWRITABLE: &str = "cannot write to --scratch";

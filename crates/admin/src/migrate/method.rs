@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::deployment::{Deployment, is_transient};
 use super::fence;
 use super::follow::Migration;
-use crate::backup::report;
+use crate::output::report;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum, Serialize, Deserialize)]
 pub(super) enum Method {

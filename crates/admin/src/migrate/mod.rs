@@ -37,10 +37,11 @@ use anyhow::{Context, bail, ensure};
 use clap::Args;
 
 use crate::access::Access;
+use crate::backup::checksum;
 use crate::backup::restore::{AlreadyRunning, Scratch, TargetOptions};
-use crate::backup::{checksum, report};
 use crate::client::{TlsOptions, any_bytes};
 use crate::encryption::KeyFileOption;
+use crate::output::report;
 use crate::stop;
 use cutover::CutoverOptions;
 use deployment::Deployment;

@@ -20,7 +20,7 @@ use super::cutover::CutoverOptions;
 use super::follow::Migration;
 use super::method::Method;
 use super::source_loss::KnownMaster;
-use crate::backup::report;
+use crate::output::report;
 use crate::stop;
 
 const CHECKPOINT: &str = "checkpoint.json";

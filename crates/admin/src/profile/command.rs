@@ -7,7 +7,7 @@ use comfy_table::{Table, presets};
 use super::file::ProfilesFile;
 use super::{Profile, default_name, merge, url};
 use crate::access::Access;
-use crate::cluster::print_line;
+use crate::output::print_line;
 
 /// The subcommands of `profile`.
 #[derive(Debug, Subcommand)]

@@ -23,7 +23,7 @@ use parking_lot::Mutex;
 use serde_json::json;
 
 use crate::access::Access;
-use crate::cluster::print_line;
+use crate::output::print_line;
 use crate::terminal;
 use keys::CostlyKeys;
 use page::COLUMNS;
@@ -59,7 +59,7 @@ pub(crate) struct Options {
 
 /// Runs `top`.
 pub(crate) fn run(access: &Access, options: &Options) -> ExitCode {
-    crate::exit_code(top(access, options))
+    crate::output::exit_code(top(access, options))
 }
 
 fn top(access: &Access, options: &Options) -> anyhow::Result<()> {

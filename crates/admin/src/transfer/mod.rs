@@ -25,7 +25,7 @@ fn run(task: impl Future<Output = anyhow::Result<()>>) -> ExitCode {
         stop::listen_with_timeout(Duration::from_secs(3))?;
         tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(task)
     };
-    crate::exit_code(execute().map_err(|error| match error.downcast_ref() {
+    crate::output::exit_code(execute().map_err(|error| match error.downcast_ref() {
         Some(Error::NoRoom(_)) => anyhow!("{error:#}: raise it, or use --allow-eviction"),
         _ => error,
     }))

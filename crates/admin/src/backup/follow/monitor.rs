@@ -126,7 +126,7 @@ impl<'a> Monitor<'a> {
                     if last_success.elapsed() > WARN_AFTER
                         && warned.replace(last_success) != Some(last_success)
                     {
-                        crate::backup::warn(&format!("{error:#}; retrying"));
+                        crate::output::warn(&format!("{error:#}; retrying"));
                     }
                     continue;
                 }
@@ -159,7 +159,7 @@ impl<'a> Monitor<'a> {
                 let bar = ProgressBar::hidden();
                 let copier = Copier { access, archive, index, shard: &shard, cancelled, bar };
                 if let Err(error) = copier.join(queue).with_context(|| shard.master.clone()) {
-                    crate::backup::warn(&format!("cannot follow the new master {error:#}"));
+                    crate::output::warn(&format!("cannot follow the new master {error:#}"));
                 }
             };
             threads.insert(address, scope.spawn(join));

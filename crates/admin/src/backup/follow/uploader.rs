@@ -8,12 +8,13 @@ use jiff::Timestamp;
 
 use super::{PendingSegment, Queue};
 use crate::backup::archive::Archive;
+use crate::backup::losses;
 use crate::backup::manifest::{
     Change, FORMAT, FORMAT_WITH_NEW_SHARDS, HEAD, Head, Increment, MANIFEST, Manifest, ShardCopy,
     increment_name, shard_file,
 };
 use crate::backup::pool::Pool;
-use crate::backup::{losses, report, warn};
+use crate::output::{report, warn};
 use crate::stop;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);

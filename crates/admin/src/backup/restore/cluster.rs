@@ -12,8 +12,8 @@ use slotward_types::{Slot, slot_of};
 use super::{Dataset, Definitions, Scratch, TargetOptions};
 use crate::access::{Access, Topology};
 use crate::backup::state::{Argv, Kind, strings};
-use crate::backup::{report, warn};
 use crate::client::{Client, ClientError, has_code};
+use crate::output::{report, warn};
 use crate::{on_disk, stop};
 
 /// Maximum number of pipelined bytes per node before waiting for replies.

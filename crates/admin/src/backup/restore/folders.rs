@@ -15,8 +15,8 @@ use slotward_system::{Folder, sync_folder};
 use slotward_types::{Slot, UnixMillis, slot_of};
 
 use super::{Dataset, Definitions};
-use crate::backup::warn;
 use crate::cluster::form::slot_share;
+use crate::output::warn;
 
 /// Default names of the files that a node loads at startup.
 const SNAPSHOT: &str = "dump.rdb";

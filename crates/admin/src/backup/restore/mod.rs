@@ -20,12 +20,12 @@ use jiff::Timestamp;
 
 use super::archive::{Archive, checksum};
 use super::encryption::{IdentityOptions, Keys};
-use super::report;
 use super::state::Kind;
 use super::store::{self, StoreOptions};
 use crate::access::Access;
 use crate::encryption::KeyFileOption;
 use crate::modules::ModuleOptions;
+use crate::output::report;
 use crate::stop;
 pub(crate) use cluster::Cluster;
 pub(crate) use dataset::Dataset;

@@ -14,7 +14,7 @@ use crate::backup::ownership::{self, Claim, SlotSource};
 use crate::backup::removal::MARKER;
 use crate::backup::state::Kind;
 use crate::backup::store::Store;
-use crate::backup::warn;
+use crate::output::warn;
 
 /// Selects the named backup, else the newest that covers `--to-time`, else the one with the latest
 /// data.

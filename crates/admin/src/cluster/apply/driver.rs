@@ -12,10 +12,10 @@ use crate::client::Client;
 use crate::cluster::capacity::{self, DoesNotFit, PlannedMove};
 use crate::cluster::change::require_region_port;
 use crate::cluster::form::{FormationSpec, NodeAddress};
-use crate::cluster::progress::Progress;
 use crate::cluster::recover::guard;
 use crate::cluster::status::{NodeReport, Report, SentinelOptions};
 use crate::on_disk;
+use crate::progress::Progress;
 
 /// Short, because a stale DNS record makes a connection hang.
 const TIMEOUT: Duration = Duration::from_secs(3);

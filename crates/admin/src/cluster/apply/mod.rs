@@ -24,9 +24,9 @@ use slotward_types::host_port;
 
 use super::capacity::DoesNotFit;
 use super::form::NodeAddress;
-use super::print_line;
 use super::status::SentinelOptions;
 use crate::access::Access;
+use crate::output::print_line;
 use crate::stop;
 pub(crate) use driver::Driver;
 use fence::Fence;

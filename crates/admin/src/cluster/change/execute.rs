@@ -15,12 +15,12 @@ use slotward_topology::to_ranges;
 
 use super::super::form::{NodeAddress, serves};
 use super::super::process::wait_until;
-use super::super::progress::Progress;
 use super::Plan;
 use super::plan::{Step, masters};
 use super::stall::{StallDetector, running_moves};
 use crate::access::Access;
 use crate::cluster::capacity::DoesNotFit;
+use crate::progress::Progress;
 use crate::{on_disk, stop};
 
 /// Slots per move: enough for throughput, few enough to show progress.

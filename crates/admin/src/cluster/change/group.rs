@@ -9,8 +9,8 @@ use super::ChangeOptions;
 use super::plan::Step;
 use crate::access::Access;
 use crate::cluster::apply::{Driver, is_same_address};
-use crate::cluster::progress::Progress;
 use crate::cluster::status::{NodeReport, Report, SentinelOptions};
+use crate::progress::Progress;
 use crate::stop;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);

@@ -13,8 +13,8 @@ use slotward_resp::Value;
 use super::ChangeOptions;
 use crate::access::Access;
 use crate::client::Client;
-use crate::cluster::print_line;
-use crate::cluster::progress::Progress;
+use crate::output::print_line;
+use crate::progress::Progress;
 use crate::stop;
 
 /// Interval between checks that a node has received the settings.

@@ -11,7 +11,7 @@ use crate::cluster::status::Report;
 
 /// A cluster, or a master and its replicas.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Facts {
+pub(crate) struct Facts {
     /// Whether cluster mode is enabled.
     pub(super) is_cluster: bool,
     /// All nodes.
@@ -140,6 +140,11 @@ impl Node {
 }
 
 impl Facts {
+    /// Records the time of a store's newest backup in Unix seconds, or that the store has none.
+    pub(crate) fn set_newest_backup(&mut self, at_s: Option<i64>) {
+        self.backup_age_s = Some(at_s.map(|at_s| self.now_s - at_s));
+    }
+
     /// Builds the cluster's nodes, not yet queried.
     pub(super) fn cluster_nodes(lines: &[NodeLine]) -> Vec<Node> {
         let address_of = |id: &String| {

@@ -11,39 +11,19 @@ mod rules;
 mod tests;
 
 use std::fmt::Write as _;
-use std::io::{IsTerminal, Write as _};
-use std::process::ExitCode;
+use std::io::IsTerminal;
 
-use clap::Args;
 use serde::Serialize;
 
-use self::facts::Facts;
+pub(crate) use self::facts::Facts;
 pub(crate) use self::members::members;
 use self::rules::{Finding, Level};
 use crate::access::Access;
-use crate::backup;
-use crate::cluster::print_line;
 use crate::cluster::status::SentinelOptions;
+use crate::output::print_line;
 
 /// Maximum number of nodes listed per finding. The rest are only counted.
 const NODES_SHOWN: usize = 6;
-/// Exit code if the cluster could not be checked.
-const EXIT_UNCHECKED: u8 = 2;
-
-/// The options of `doctor`.
-#[derive(Debug, Clone, Args)]
-pub(crate) struct Doctor {
-    #[command(flatten)]
-    sentinels: SentinelOptions,
-    /// Backup location to check for a recent backup: a directory, or s3://BUCKET/PREFIX
-    #[arg(long, value_name = "STORE")]
-    backups: Option<String>,
-    #[command(flatten)]
-    store_options: backup::StoreOptions,
-    /// Print the findings as JSON
-    #[arg(long)]
-    json: bool,
-}
 
 #[derive(Serialize)]
 struct Report<'r> {
@@ -52,45 +32,28 @@ struct Report<'r> {
     findings: &'r [Finding],
 }
 
-/// Runs the checks. Exits with 1 on a serious finding, and with 2 if the cluster could not be
-/// checked.
-pub(crate) fn run(access: &Access, options: &Doctor) -> ExitCode {
-    match gather_facts(access, options).and_then(|facts| print_findings(&facts, options.json)) {
-        Ok(0) => ExitCode::SUCCESS,
-        Ok(_) => ExitCode::FAILURE,
-        Err(error) => {
-            // There is nowhere to report a failure to write to stderr.
-            let _ = writeln!(std::io::stderr(), "Error: {error:#}");
-            ExitCode::from(EXIT_UNCHECKED)
-        }
-    }
-}
-
-fn gather_facts(access: &Access, options: &Doctor) -> anyhow::Result<Facts> {
-    let access = &with_nodes(access, options)?;
-    let mut facts = collect::facts(access, &options.sentinels)?;
+/// Queries all nodes and sentinels.
+pub(crate) fn gather_facts(access: &Access, sentinels: &SentinelOptions) -> anyhow::Result<Facts> {
+    let access = &with_nodes(access, sentinels)?;
+    let facts = collect::facts(access, sentinels)?;
     if facts.nodes.is_empty() {
         access.reject_sentinel_of_group()?;
-    }
-    if let Some(store) = &options.backups {
-        let newest = backup::newest(store, &options.store_options)?;
-        facts.backup_age_s = Some(newest.map(|at_s| facts.now_s - at_s));
     }
     Ok(facts)
 }
 
 /// Without `--cluster`, finds the nodes as `status` does.
-fn with_nodes(access: &Access, options: &Doctor) -> anyhow::Result<Access> {
+fn with_nodes(access: &Access, sentinels: &SentinelOptions) -> anyhow::Result<Access> {
     if access.has_seeds() {
         return Ok(access.clone());
     }
-    let report = options.sentinels.source(access).report(super::CALL_TIMEOUT)?;
+    let report = sentinels.source(access).report(super::CALL_TIMEOUT)?;
     let nodes = report.nodes().map(|node| node.endpoint(access.uses_tls()));
     Ok(access.with_seeds(nodes.collect()))
 }
 
 /// Prints the findings and returns the number of serious ones.
-fn print_findings(facts: &Facts, as_json: bool) -> anyhow::Result<usize> {
+pub(crate) fn print_findings(facts: &Facts, as_json: bool) -> anyhow::Result<usize> {
     let findings = rules::evaluate(facts);
     let serious = findings.iter().filter(|finding| finding.level == Level::Serious).count();
     if as_json {

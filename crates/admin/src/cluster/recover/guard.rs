@@ -8,9 +8,9 @@ use serde_json::json;
 
 use super::plan::{self, Probes, is_lost, is_replaced};
 use super::survey::{self, Shard, Status, Survey};
-use super::{POLL_INTERVAL, execute, note};
+use super::{POLL_INTERVAL, execute};
 use crate::access::Access;
-use crate::cluster::print_line;
+use crate::output::{note, print_line};
 
 /// Maximum delay before a node with a newer topology than its sentinels reports `ahead`.
 const AHEAD_DELAY: Duration = Duration::from_secs(3);

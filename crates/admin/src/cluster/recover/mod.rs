@@ -5,7 +5,7 @@
 mod execute;
 pub(super) mod guard;
 mod plan;
-pub(super) mod survey;
+pub(crate) mod survey;
 
 use std::io::{IsTerminal, Write};
 use std::thread;
@@ -15,8 +15,8 @@ use anyhow::{bail, ensure};
 use clap::Args;
 use serde::Serialize;
 
-use super::print_line;
 use crate::access::Access;
+use crate::output::{note, print_line};
 use plan::{Plan, Step};
 use survey::{Survey, Unreachable};
 
@@ -181,10 +181,4 @@ fn confirm() -> anyhow::Result<()> {
     std::io::stdin().read_line(&mut answer)?;
     ensure!(answer.trim() == "yes", "the plan was not carried out");
     Ok(())
-}
-
-/// Prints a line that is not part of the result.
-pub(super) fn note(text: &str) {
-    // A closed stderr is not an error.
-    let _ = writeln!(std::io::stderr(), "{text}");
 }

@@ -14,7 +14,7 @@ use slotward_regions::active::{ActiveMaster, ActiveStatus, Member, Phase};
 
 use super::{POLL_INTERVAL, PROBLEM_TIMEOUT, REPORT_INTERVAL, call, call_within, render};
 use crate::access::Access;
-use crate::cluster::print_line;
+use crate::output::print_line;
 use crate::terminal;
 
 /// `join` has the other region scan all of its keys.

@@ -1,7 +1,7 @@
 //! `slotward cluster follow`, `regions`, `switch` and `unfollow`. The nodes do the work, so an
 //! interrupted command leaves nothing half done.
 
-pub(super) mod active;
+pub(crate) mod active;
 mod render;
 
 use std::io::{IsTerminal, Write};
@@ -14,9 +14,9 @@ use slotward_regions::status::RegionStatus;
 use slotward_regions::{Region, Resync, Role};
 use slotward_resp::{ErrorCode, KnownError};
 
-use super::print_line;
 use crate::access::Access;
 use crate::client::ClientError;
+use crate::output::print_line;
 
 /// A node may wait for other nodes, and then for its sentinels.
 const CALL_TIMEOUT: Duration = Duration::from_secs(20);

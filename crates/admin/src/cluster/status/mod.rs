@@ -17,8 +17,9 @@ use serde::Deserialize;
 pub(crate) use report::{NodeReport, Report, SentinelReport, ShardReport, TakeoverReport};
 pub(crate) use source::{SentinelOptions, Source, sentinel_addresses};
 
-use super::{CALL_TIMEOUT, print_line};
+use super::CALL_TIMEOUT;
 use crate::access::Access;
+use crate::output::print_line;
 
 /// The options of `status`.
 #[derive(Debug, Clone, Args)]

@@ -8,7 +8,7 @@ use slotward_topology::SlotRanges;
 use slotward_verify::{Difference, DifferenceKind};
 
 use super::nodes::Layout;
-use crate::cluster::print_line;
+use crate::output::print_line;
 
 pub(super) const EXIT_INCOMPLETE: u8 = 2;
 /// The text shows this many keys and slot ranges per node. JSON has all that were found.

@@ -70,7 +70,7 @@ impl CredentialCache {
                 }
                 Err(error) if cached.keys.is_none() => return Err(error),
                 Err(error) => {
-                    crate::backup::warn(&format!("cannot renew the credentials: {error:#}"));
+                    crate::output::warn(&format!("cannot renew the credentials: {error:#}"));
                     cached.renew_at = Timestamp::now().as_second() + RETRY_S;
                 }
             }

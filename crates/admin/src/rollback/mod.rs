@@ -21,12 +21,11 @@ use serde_json::json;
 use slotward_encryption::key_store;
 use slotward_resp::info::field;
 
-use super::print_line;
-use super::recover::note;
-use super::recover::survey::{self, Unreachable, call};
 use crate::access::Access;
 use crate::client::Client;
+use crate::cluster::recover::survey::{self, Unreachable, call};
 use crate::encryption::KeyFileOption;
+use crate::output::{note, print_line};
 use demand::Demand;
 use filter::Filter;
 use replay::{Format, Input, Summary};

@@ -18,7 +18,7 @@ use super::demand::Demand;
 use super::filter::Filter;
 use super::router::{Command, ErrorReply, Request, Router};
 use super::streams::{DeletedEntries, StreamReplay, remove_bookkeeping};
-use crate::cluster::print_line;
+use crate::output::print_line;
 
 const LIMITS: StreamLimits = StreamLimits { databases: u16::MAX, annotated: true };
 const CHUNK_BYTES: usize = 1 << 20;

@@ -68,8 +68,8 @@ impl Progress {
     /// Prints part of the result to stdout.
     pub(crate) fn print(&self, text: &str) -> anyhow::Result<()> {
         match &self.bar {
-            Some(bar) => bar.suspend(|| super::print_line(text)),
-            None => super::print_line(text),
+            Some(bar) => bar.suspend(|| crate::output::print_line(text)),
+            None => crate::output::print_line(text),
         }
     }
 
