@@ -6,12 +6,11 @@ use std::process::ExitCode;
 
 use anyhow::Context;
 use clap::Args;
+use slotward_admin_client::access::{Access, HEADING};
+use slotward_admin_client::client::any_bytes;
+use slotward_admin_client::output::print_line;
 use slotward_console::{Console, Credentials, Login};
 use slotward_types::host_port;
-
-use crate::access::{Access, HEADING};
-use crate::client::any_bytes;
-use crate::output::print_line;
 
 /// Default seeds: the processes that `slotward cluster up` starts.
 const DEFAULT_SEEDS: [&str; 2] = ["127.0.0.1:7000", "127.0.0.1:26379"];
@@ -45,7 +44,7 @@ pub(crate) struct Options {
 
 /// Serves the console until interrupted.
 pub(crate) fn run(access: &Access, options: &Options) -> ExitCode {
-    crate::output::exit_code(serve(access, options))
+    slotward_admin_client::output::exit_code(serve(access, options))
 }
 
 /// Returns the login from the options, if they have a password or a client certificate.

@@ -4,12 +4,11 @@ use std::io::Write;
 use std::process::ExitCode;
 
 use clap::Args;
-
-use crate::access::Access;
-use crate::backup;
-use crate::backup::store::StoreOptions;
-use crate::cluster::doctor::{self, Facts, print_findings};
-use crate::cluster::status::SentinelOptions;
+use slotward_admin_client::access::Access;
+use slotward_admin_cluster::doctor::{self, Facts, print_findings};
+use slotward_admin_cluster::status::SentinelOptions;
+use slotward_admin_data::backup;
+use slotward_backup_store::StoreOptions;
 
 /// Exit code if the cluster could not be checked.
 const EXIT_UNCHECKED: u8 = 2;

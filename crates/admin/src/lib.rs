@@ -1,48 +1,28 @@
-//! The operator's tools: cluster management, backup and restore, export and import, checks, drills,
-//! migration, `top`, and the standalone console.
+//! The subcommands of the administration tools, and the tools that watch a cluster: `doctor`,
+//! `drill`, `top` and the standalone console.
 //!
-//! Each `…Command` type is one subcommand with its options, and [`ManagedCluster`] serves the
-//! Kubernetes operator. The tools keep no state: pid files show what runs locally, and the nodes
-//! report the rest.
+//! Each `…Command` type is one subcommand with its options. The tools keep no state: pid files show
+//! what runs locally, and the nodes report the rest.
 //!
 //! **Invariant:** a tool changes a running cluster's data and topology only through RESP commands.
 
-mod access;
-mod backup;
-mod check;
-mod client;
 mod cluster;
-mod cluster_command;
 mod console;
 mod doctor;
 mod drill;
-mod encryption;
-mod migrate;
-mod modules;
-mod on_disk;
-mod output;
-mod profile;
-mod progress;
-mod rollback;
-mod stop;
-mod terminal;
 mod top;
-mod transfer;
 
 use std::process::ExitCode;
 
 use clap::Args;
-
-use access::Access;
-pub use check::ReplayAof;
-pub use cluster::apply::{DesiredState, Outcome, Sharding};
-pub use cluster::capacity::DoesNotFit;
-pub use cluster::managed::{ManagedCluster, ShardSummary, Snapshot};
-use output::exit_code;
-use profile::Target;
-
-/// Set in the environment of a tool's temporary node, which must exit if the tool is killed.
-pub const SCRATCH_NODE_VARIABLE: &str = "_SLOTWARD_SCRATCH_NODE";
+use slotward_admin_client::access::Access;
+use slotward_admin_client::output::exit_code;
+use slotward_admin_client::profile::{self, Target};
+use slotward_admin_client::stop;
+use slotward_admin_cluster::status;
+pub use slotward_admin_data::SCRATCH_NODE_VARIABLE;
+pub use slotward_admin_data::check::ReplayAof;
+use slotward_admin_data::{backup, check, encryption, migrate, transfer};
 
 /// `slotward cluster`.
 #[derive(Debug, Args)]
@@ -50,13 +30,13 @@ pub struct ClusterCommand {
     #[command(flatten)]
     access: Access,
     #[command(subcommand)]
-    command: cluster_command::Command,
+    command: cluster::Command,
 }
 
 impl ClusterCommand {
     /// Runs the command, and prints its result.
     pub fn run(&self) -> ExitCode {
-        run_connected(&self.access, self.command.target(), &self.command, cluster_command::run)
+        run_connected(&self.access, self.command.target(), &self.command, cluster::run)
     }
 }
 
@@ -239,14 +219,14 @@ pub struct StatusCommand {
     #[command(flatten)]
     access: Access,
     #[command(flatten)]
-    options: cluster::status::Status,
+    options: status::Status,
 }
 
 impl StatusCommand {
     /// Runs the command, and prints its result.
     pub fn run(&self) -> ExitCode {
         run_connected(&self.access, Target::Implicit, &self.options, |access, options| {
-            exit_code(cluster::status::status(access, options))
+            exit_code(status::status(access, options))
         })
     }
 }

@@ -2,7 +2,7 @@
 
 use anyhow::ensure;
 use serde_json::Value;
-use slotward_admin::Snapshot;
+use slotward_admin_cluster::Snapshot;
 
 use crate::api::{MANAGER, SERVICE, STATEFUL_SET, annotation, controller, items, text};
 use crate::inventory::Inventory;

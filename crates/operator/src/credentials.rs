@@ -11,7 +11,7 @@ use k8s_openapi::ByteString;
 use k8s_openapi::jiff::Timestamp;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use slotward_admin::Snapshot;
+use slotward_admin_cluster::Snapshot;
 use slotward_config::{bytes_of, parse_secret_file, text_of};
 use slotward_encryption::KeySet;
 use slotward_tls::{TlsClient, TlsClientOptions};

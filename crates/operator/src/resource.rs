@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use anyhow::ensure;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use slotward_admin::{DesiredState, Sharding};
+use slotward_admin_cluster::{DesiredState, Sharding};
 
 use crate::api::{CLUSTER, Kind, MANAGER, items, name, text};
 use crate::merge::merge;

@@ -4,7 +4,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
 use serde::Serialize;
 use serde_json::{Value, json};
-use slotward_admin::Snapshot;
+use slotward_admin_cluster::Snapshot;
 
 use crate::api::{self, Namespace, name};
 

@@ -2,7 +2,7 @@
 
 use anyhow::ensure;
 use serde_json::{Value, json};
-use slotward_admin::Snapshot;
+use slotward_admin_cluster::Snapshot;
 
 use crate::api::{CLAIM, Namespace, STATEFUL_SET, controller, is_terminating, name, text};
 use crate::inventory::{COMPONENT_LABEL, Inventory};

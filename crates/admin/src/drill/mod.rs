@@ -22,13 +22,13 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use clap::{Args, ValueEnum};
 use serde::Serialize;
+use slotward_admin_client::access::Access;
+use slotward_admin_client::client::any_bytes;
+use slotward_admin_client::output::print_line;
+use slotward_admin_client::progress::Progress;
+use slotward_admin_cluster::status::{Report, SentinelOptions, ShardReport};
 use slotward_types::Slot;
 
-use crate::access::Access;
-use crate::client::any_bytes;
-use crate::cluster::status::{Report, SentinelOptions, ShardReport};
-use crate::output::print_line;
-use crate::progress::Progress;
 use load::{LoadConfig, ShardTarget};
 use outcome::{RoundReport, Summary};
 use round::Drill;

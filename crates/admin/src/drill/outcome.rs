@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use serde::Serialize;
+use slotward_admin_cluster::status::TakeoverReport;
 
 use super::Fault;
 use super::load::WriterOutcome;
-use crate::cluster::status::TakeoverReport;
 
 /// Cells in a row of a timeline.
 const CELLS_MAX: u128 = 100;

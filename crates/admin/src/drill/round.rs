@@ -4,15 +4,15 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, ensure};
+use slotward_admin_client::progress::Progress;
+use slotward_admin_cluster::process::wait_until;
+use slotward_admin_cluster::status::{Report, ShardReport, Source};
 
 use super::Fault;
 use super::load::{Load, LoadConfig, ShardTarget, WriterOutcome};
 use super::outcome::{Event, Loss, RoundReport, Span, millis};
 use super::target::{Action, Target};
 use super::undo::Undo;
-use crate::cluster::process::wait_until;
-use crate::cluster::status::{Report, ShardReport, Source};
-use crate::progress::Progress;
 
 /// Time for which clients write before the fault and after recovery.
 const WARM_UP: Duration = Duration::from_millis(700);
@@ -491,7 +491,7 @@ fn first_ack_from_successor(
 /// Writes sent to a frozen master. It must not execute them when it resumes, since it has been
 /// replaced by then.
 struct FencingProbes {
-    clients: Vec<crate::client::Client>,
+    clients: Vec<slotward_admin_client::client::Client>,
     key: String,
 }
 
@@ -526,7 +526,7 @@ impl FencingProbes {
     }
 
     fn send(self) -> SentProbes {
-        let send = |mut client: crate::client::Client| {
+        let send = |mut client: slotward_admin_client::client::Client| {
             let key = self.key.clone();
             std::thread::spawn(move || {
                 let reply = client.call(&["SET", &key, "executed", "EX", "60"]);

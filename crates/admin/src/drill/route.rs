@@ -5,11 +5,10 @@ use std::borrow::Cow;
 use std::io::ErrorKind;
 use std::time::{Duration, Instant};
 
+use slotward_admin_client::access::Access;
+use slotward_admin_client::client::{Client, ClientError};
 use slotward_client::cluster::{Pipeline, Redirect, Transport, route_blocking};
 use slotward_resp::{ErrorCode, Value};
-
-use crate::access::Access;
-use crate::client::{Client, ClientError};
 
 /// Period after a node's failure during which redirects to it are ignored.
 const SUSPECT_PERIOD: Duration = Duration::from_millis(300);

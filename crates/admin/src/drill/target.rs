@@ -10,11 +10,11 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
 use rustix::process::{Pid, Signal, kill_process};
+use slotward_admin_client::access::Access;
+use slotward_admin_cluster::process::wait_until;
 use slotward_types::host_port;
 
 use super::undo::{Step, Undo};
-use crate::access::Access;
-use crate::cluster::process::wait_until;
 
 /// Timeout for a process to exit, matching a container runtime's grace period.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(10);

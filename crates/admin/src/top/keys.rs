@@ -8,11 +8,11 @@ use std::thread;
 use std::time::Duration;
 
 use serde::Serialize;
+use slotward_admin_client::access::Access;
+use slotward_admin_client::client::{Client, ClientError};
 use slotward_resp::{KnownError, Value, encode_command};
 
 use super::sample::printable;
-use crate::access::Access;
-use crate::client::{Client, ClientError};
 
 const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of keys whose size is measured.

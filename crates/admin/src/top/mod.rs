@@ -21,10 +21,10 @@ use clap::Args;
 use console::Key;
 use parking_lot::Mutex;
 use serde_json::json;
+use slotward_admin_client::access::Access;
+use slotward_admin_client::output::print_line;
+use slotward_admin_client::terminal;
 
-use crate::access::Access;
-use crate::output::print_line;
-use crate::terminal;
 use keys::CostlyKeys;
 use page::COLUMNS;
 use sample::Row;
@@ -59,7 +59,7 @@ pub(crate) struct Options {
 
 /// Runs `top`.
 pub(crate) fn run(access: &Access, options: &Options) -> ExitCode {
-    crate::output::exit_code(top(access, options))
+    slotward_admin_client::output::exit_code(top(access, options))
 }
 
 fn top(access: &Access, options: &Options) -> anyhow::Result<()> {

@@ -1,10 +1,10 @@
 //! Renders the node table and the node detail view.
 
 use comfy_table::{Table, presets};
+use slotward_admin_client::terminal;
 
 use super::keys::CostlyKeys;
 use super::sample::{Row, SlowlogEntry};
-use crate::terminal;
 
 /// A column of the table of nodes.
 pub(super) struct Column {

@@ -7,13 +7,13 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use parking_lot::Mutex;
+use slotward_admin_client::access::Access;
+use slotward_admin_client::client::{Client, ClientError};
+use slotward_admin_cluster::process::wait_until;
+use slotward_admin_cluster::status::SentinelOptions;
 use slotward_resp::{Value, encode_command};
 
 use super::sample::{Row, SAMPLE_COMMANDS, Sample};
-use crate::access::Access;
-use crate::client::{Client, ClientError};
-use crate::cluster::process::wait_until;
-use crate::cluster::status::SentinelOptions;
 
 /// Timeout for a node's reply.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(1);

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use k8s_openapi::jiff::Timestamp;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
-use slotward_admin::{ManagedCluster, Outcome, Snapshot};
+use slotward_admin_cluster::{ManagedCluster, Outcome, Snapshot};
 
 use crate::api::{Namespace, STATEFUL_SET, annotation};
 use crate::credentials::{self, Passwords};
@@ -101,7 +101,7 @@ pub(crate) async fn run(
         Err(Pending::Failed(error)) if error.is::<Invalid>() => {
             (Reason::InvalidSpec, error.to_string())
         }
-        Err(Pending::Failed(error)) if error.is::<slotward_admin::DoesNotFit>() => {
+        Err(Pending::Failed(error)) if error.is::<slotward_admin_cluster::DoesNotFit>() => {
             (Reason::InsufficientMemory, error.to_string())
         }
         Err(Pending::Failed(error)) => (Reason::ReconcileFailed, describe(&error)),

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use anyhow::anyhow;
 use k8s_openapi::jiff::Timestamp;
 use serde_json::json;
-use slotward_admin::{ManagedCluster, ShardSummary, Snapshot};
+use slotward_admin_cluster::{ManagedCluster, ShardSummary, Snapshot};
 
 use super::{Cache, Reconciler};
 use crate::api::name;

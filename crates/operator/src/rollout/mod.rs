@@ -10,7 +10,7 @@ mod tests;
 
 use std::collections::BTreeMap;
 
-use slotward_admin::Snapshot;
+use slotward_admin_cluster::Snapshot;
 
 use crate::pod::Pod;
 use crate::resource::{Component, Updates};

@@ -1,0 +1,90 @@
+//! Checks that the keys of planned slot moves fit into their targets, before the first one moves.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use anyhow::Context;
+use slotward_admin_client::access::Access;
+use slotward_admin_client::client::ClientError;
+use slotward_transfer::{NoRoom, NodeMemory};
+use slotward_types::Slot;
+
+/// Measuring the slots of a master visits all of its keys.
+const MEASURE_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// A range of slots that moves between the masters at two addresses.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct PlannedMove {
+    pub(super) from: String,
+    pub(super) to: String,
+    /// Inclusive.
+    pub(super) range: (u16, u16),
+}
+
+/// The keys of the moves do not fit.
+#[derive(Debug, Clone, thiserror::Error)]
+#[error("{0}, so no slots are moved. Raise it{advice}", advice = if .0.evicts { EVICTION_ADVICE } else { "" })]
+pub struct DoesNotFit(NoRoom);
+
+const EVICTION_ADVICE: &str =
+    ", or accept evictions with --allow-eviction (allowEviction in Kubernetes)";
+
+/// Fails with [`DoesNotFit`] if a target would refuse writes, or would evict keys without permission.
+pub(super) fn check(
+    access: &Access,
+    moves: &[PlannedMove],
+    allow_eviction: bool,
+) -> anyhow::Result<()> {
+    let memory = |address: &str| {
+        let info = access.connect(address)?.text(&["INFO"])?;
+        anyhow::Ok(NodeMemory::new(address, &info))
+    };
+    let mut targets = BTreeMap::new();
+    for address in moves.iter().map(|one| one.to.as_str()).collect::<BTreeSet<_>>() {
+        let target = memory(address)?;
+        if target.is_limited() && !(allow_eviction && target.evicts()) {
+            targets.insert(address, target);
+        }
+    }
+    if targets.is_empty() {
+        return Ok(());
+    }
+    let mut sources = BTreeMap::new();
+    for address in moves.iter().map(|one| one.from.as_str()).collect::<BTreeSet<_>>() {
+        sources.insert(address, memory(address)?);
+    }
+    let total = sources.values().map(NodeMemory::data_bytes).sum();
+    if targets.values().all(|target| target.check(total).is_ok()) {
+        return Ok(());
+    }
+    let mut sizes = vec![0; Slot::COUNT.into()];
+    for (address, source) in &sources {
+        measure(access, address, source, &mut sizes)
+            .with_context(|| format!("cannot measure the slots of {address}"))?;
+    }
+    for (address, target) in &targets {
+        let incoming = moves.iter().filter(|one| one.to == *address);
+        let slots = incoming.flat_map(|one| one.range.0..=one.range.1);
+        target.check(slots.map(|slot| sizes[usize::from(slot)]).sum()).map_err(DoesNotFit)?;
+    }
+    Ok(())
+}
+
+fn measure(
+    access: &Access,
+    address: &str,
+    source: &NodeMemory,
+    sizes: &mut [u64],
+) -> Result<(), ClientError> {
+    let mut client = access.connect_with_timeout(address, MEASURE_TIMEOUT)?;
+    let mut read = |metric| {
+        let stats = client.call(&["CLUSTER", "SLOT-STATS", "ORDERBY", metric])?;
+        source.add_slot_sizes(&stats, metric, sizes);
+        Ok(())
+    };
+    match read("memory-bytes") {
+        // Valkey lacks this metric.
+        Err(ClientError::ErrorReply(..)) => read("key-count"),
+        outcome => outcome,
+    }
+}

@@ -1,0 +1,445 @@
+//! Executes a plan. Steps are idempotent: each first checks whether it is done and repeats its
+//! request until it is, so failovers and reruns after an interruption are safe.
+
+use std::cell::Cell;
+use std::collections::BTreeSet;
+use std::io;
+use std::process::{self, Stdio};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, anyhow, bail, ensure};
+use slotward_admin_client::access::Access;
+use slotward_admin_client::progress::Progress;
+use slotward_admin_client::{on_disk, stop};
+use slotward_resp::info::field;
+use slotward_topology::cluster_nodes::{self, NodeLine};
+use slotward_topology::to_ranges;
+
+use super::super::form::{NodeAddress, serves};
+use super::super::process::wait_until;
+use super::Plan;
+use super::plan::{Step, masters};
+use super::stall::{StallDetector, running_moves};
+use crate::capacity::DoesNotFit;
+
+/// Slots per move: enough for throughput, few enough to show progress.
+const SLOTS_PER_BATCH: usize = 500;
+/// Interval between completion checks.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// Interval between repeated requests.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// Delay before showing what a step is waiting for.
+const REPORT_DELAY: Duration = Duration::from_secs(3);
+/// Time for which errors are tolerated: a failover may be in progress.
+const ERROR_TIMEOUT: Duration = Duration::from_secs(15);
+/// Stall timeout multiplier for restarts, which show no progress until the node listens.
+const RESTART_STALL_FACTOR: u32 = 10;
+
+/// The hint printed when a wait fails.
+const ADVICE: &str = "`slotward cluster doctor` says what is wrong. Start the nodes that are down; if a shard stays \
+                      without a master, `slotward cluster recover` shows a plan. Then run this command again";
+
+/// Returns the number of progress units in these steps.
+pub(super) fn progress_units(steps: &[Step]) -> usize {
+    let progress_units = |step: &Step| match step {
+        Step::Move { slots, .. } => expand_ranges(slots).len().div_ceil(SLOTS_PER_BATCH),
+        _ => 1,
+    };
+    steps.iter().map(progress_units).sum()
+}
+
+fn expand_ranges(ranges: &[(u16, u16)]) -> Vec<u16> {
+    ranges.iter().flat_map(|(first, last)| *first..=*last).collect()
+}
+
+fn owns_slot(line: &NodeLine, slot: u16) -> bool {
+    line.slots.iter().any(|(first, last)| (*first..=*last).contains(&slot))
+}
+
+/// The address of the node with this name and, if it is a replica, of its master.
+fn with_master(lines: &[NodeLine], name: &str) -> Vec<String> {
+    let Some(node) = lines.iter().find(|line| line.address == name) else {
+        return vec![name.to_owned()];
+    };
+    let master = lines.iter().filter(|line| node.master.as_ref() == Some(&line.id));
+    [node].into_iter().chain(master).map(|line| line.address.clone()).collect()
+}
+
+/// Something to wait for.
+struct Wait<'a> {
+    /// Completes "waiting for".
+    what: String,
+    /// The nodes whose work counts as progress.
+    nodes: &'a dyn Fn(&[NodeLine]) -> Vec<String>,
+    /// Maximum time without progress.
+    stall_timeout: Duration,
+}
+
+/// Executes a plan's steps.
+pub(super) struct Executor<'a> {
+    /// Connection options.
+    pub(super) access: Access,
+    /// The overall deadline.
+    pub(super) deadline: Instant,
+    /// Maximum time without progress in a step.
+    pub(super) stall_timeout: Duration,
+    /// The progress display.
+    pub(super) progress: &'a Progress,
+}
+
+impl Executor<'_> {
+    /// Executes one step and blocks until it is done.
+    pub(super) fn execute_step(&mut self, step: &Step) -> anyhow::Result<()> {
+        self.progress.waiting(&step.to_string());
+        match step {
+            Step::Meet { node } => self.meet(node)?,
+            Step::Follow { node, master } => self.follow(node, master)?,
+            Step::Move { from, to, slots } => {
+                let moved = self.move_slots(to, &expand_ranges(slots));
+                if moved.is_err() && stop::is_requested() {
+                    // The move would otherwise continue after this process exits.
+                    self.access.connect(from)?.call(&["CLUSTER", "CANCELSLOTMIGRATIONS"])?;
+                }
+                return moved;
+            }
+            Step::TakeOver { node, from } => self.take_over(node, from)?,
+            Step::Forget { node } => self.forget(node)?,
+            Step::Restart { node, command } => self.restart(node, command)?,
+        }
+        self.progress.done(&step.to_string());
+        Ok(())
+    }
+
+    fn wait<'w>(&self, what: String, nodes: &'w dyn Fn(&[NodeLine]) -> Vec<String>) -> Wait<'w> {
+        Wait { what, nodes, stall_timeout: self.stall_timeout }
+    }
+
+    /// Repeats `request` until `is_done` returns true, the deadline passes, or progress stalls.
+    fn retry_until(
+        &self,
+        wait: &Wait<'_>,
+        mut is_done: impl FnMut(&[NodeLine]) -> anyhow::Result<bool>,
+        mut request: impl FnMut(&[NodeLine]) -> anyhow::Result<()>,
+    ) -> anyhow::Result<()> {
+        let mut requested_at: Option<Instant> = None;
+        let mut failing_since: Option<Instant> = None;
+        let mut last_error = None;
+        let started = Instant::now();
+        let what = &wait.what;
+        let mut stall = StallDetector::new();
+        let mut seen = Vec::new();
+        loop {
+            stop::check()?;
+            if started.elapsed() > REPORT_DELAY {
+                self.progress.waiting(&format!("waiting for {what}"));
+            }
+            let outcome = self.access.nodes().and_then(|lines| {
+                seen = lines;
+                if is_done(&seen)? {
+                    return Ok(true);
+                }
+                if requested_at.is_none_or(|at| at.elapsed() >= RETRY_INTERVAL) {
+                    requested_at = Some(Instant::now());
+                    request(&seen)?;
+                    failing_since = None;
+                }
+                Ok(false)
+            });
+            match outcome {
+                Ok(true) => return Ok(()),
+                Ok(false) => {}
+                Err(error) => {
+                    let since = *failing_since.get_or_insert_with(Instant::now);
+                    if since.elapsed() > ERROR_TIMEOUT || Instant::now() > self.deadline {
+                        bail!("gave up waiting for {what}: {error:#}. {ADVICE}");
+                    }
+                    last_error = Some(format!("{error:#}"));
+                }
+            }
+            stall.probe(&self.access, &seen, wait.nodes);
+            let why = if Instant::now() >= self.deadline {
+                Some("timed out (--timeout-s)".to_owned())
+            } else {
+                let seconds = stall.duration().as_secs();
+                (stall.duration() > wait.stall_timeout)
+                    .then(|| format!("no progress for {seconds} s (--stall-timeout-s)"))
+            };
+            if let Some(why) = why {
+                let why =
+                    [vec![why], Vec::from_iter(failing_since.and(last_error)), stall.failures]
+                        .concat()
+                        .join("; ");
+                bail!("gave up waiting for {what}: {why}. {ADVICE}");
+            }
+            thread::sleep(POLL_INTERVAL);
+        }
+    }
+
+    /// Finds the node at this address. A new node may announce a different address than the one
+    /// given.
+    fn find<'l>(&self, lines: &'l [NodeLine], address: &str) -> anyhow::Result<&'l NodeLine> {
+        if let Some(line) = lines.iter().find(|line| line.address == address || line.id == address)
+        {
+            return Ok(line);
+        }
+        let id = self.access.connect(address)?.text(&["CLUSTER", "MYID"])?;
+        lines
+            .iter()
+            .find(|line| line.id == id)
+            .with_context(|| format!("{address} has not joined yet"))
+    }
+
+    fn meet(&self, node: &str) -> anyhow::Result<()> {
+        let NodeAddress { host, port } = node.parse().map_err(anyhow::Error::msg)?;
+        self.access.refuse_proxy_port(node)?;
+        // The others know it, and it knows them.
+        let is_done = |lines: &[NodeLine]| {
+            let Ok(line) = self.find(lines, node) else { return Ok(false) };
+            let seen = self.access.connect(node)?.text(&["CLUSTER", "NODES"])?;
+            Ok(lines
+                .iter()
+                .filter(|other| other.id != line.id)
+                .any(|other| seen.contains(&other.id)))
+        };
+        let request = |_: &[NodeLine]| {
+            self.access.connect_any()?.0.call(&["CLUSTER", "MEET", &host, &port.to_string()])?;
+            Ok(())
+        };
+        self.retry_until(
+            &self.wait(format!("{node} to join"), &|lines| with_master(lines, node)),
+            is_done,
+            request,
+        )
+    }
+
+    fn follow(&self, node: &str, master: &str) -> anyhow::Result<()> {
+        let is_done = |lines: &[NodeLine]| {
+            let master = self.find(lines, master)?;
+            Ok(self.find(lines, node)?.master.as_ref() == Some(&master.id))
+        };
+        let request = |lines: &[NodeLine]| {
+            let master = self.find(lines, master)?;
+            self.access.connect(node)?.call(&["CLUSTER", "REPLICATE", &master.id])?;
+            Ok(())
+        };
+        self.retry_until(
+            &self.wait(format!("{node} to follow {master}"), &|lines| with_master(lines, node)),
+            is_done,
+            request,
+        )
+    }
+
+    fn move_slots(&self, to: &str, slots: &[u16]) -> anyhow::Result<()> {
+        for batch in slots.chunks(SLOTS_PER_BATCH) {
+            self.move_batch(to, batch)?;
+            self.progress.done(&format!(
+                "slots {}-{} are at {to}",
+                batch[0],
+                batch[batch.len() - 1]
+            ));
+        }
+        Ok(())
+    }
+
+    fn move_batch(&self, to: &str, slots: &[u16]) -> anyhow::Result<()> {
+        // The current master of the target's shard.
+        let target = |lines: &[NodeLine]| {
+            let node = self.find(lines, to)?;
+            let master = lines.iter().find(|line| node.master.as_ref() == Some(&line.id));
+            anyhow::Ok(master.unwrap_or(node).clone())
+        };
+        let is_done = |lines: &[NodeLine]| {
+            let target = target(lines)?;
+            Ok(slots.iter().all(|slot| owns_slot(&target, *slot)))
+        };
+        let request = |lines: &[NodeLine]| {
+            let target = target(lines)?;
+            let left =
+                slots.iter().copied().filter(|slot| !owns_slot(&target, *slot)).collect::<Vec<_>>();
+            let owner = masters(lines).find(|line| left.iter().any(|slot| owns_slot(line, *slot)));
+            let owner = owner.context("some slots have no master")?;
+            let mut client = self.access.connect(&owner.address)?;
+            if running_moves(&client.call(&["CLUSTER", "GETSLOTMIGRATIONS"])?).next().is_some() {
+                return Ok(());
+            }
+            let mut command = ["CLUSTER", "MIGRATESLOTS", "SLOTSRANGE"].map(str::to_owned).to_vec();
+            for (first, last) in to_ranges(left.into_iter().filter(|slot| owns_slot(owner, *slot)))
+            {
+                command.extend([first.to_string(), last.to_string()]);
+            }
+            command.extend(["NODE".to_owned(), target.id]);
+            client.call(&command.iter().map(String::as_str).collect::<Vec<_>>())?;
+            Ok(())
+        };
+        let endpoints = |lines: &[NodeLine]| {
+            let owners =
+                lines.iter().filter(|line| slots.iter().any(|slot| owns_slot(line, *slot)));
+            let endpoints = owners.cloned().chain(target(lines).ok()).map(|line| line.address);
+            endpoints.collect::<BTreeSet<String>>().into_iter().collect()
+        };
+        self.retry_until(&self.wait(format!("slots to arrive at {to}"), &endpoints), is_done, request).map_err(|error| {
+            if stop::is_requested() {
+                return error;
+            }
+            anyhow!("{error:#}. A running move continues; CLUSTER CANCELSLOTMIGRATIONS at its source cancels it")
+        })
+    }
+
+    fn take_over(&self, node: &str, from: &str) -> anyhow::Result<()> {
+        // The node would refuse every retry. Other errors are left to the retries.
+        let info = self.access.connect(node).and_then(|mut it| it.text(&["INFO", "persistence"]));
+        if let Some(status) = field(&info.unwrap_or_default(), "slotward_disk_status") {
+            ensure!(status == "ok", "{node} cannot take over: its disk is {status}");
+        }
+        let is_done = |lines: &[NodeLine]| {
+            let node = self.find(lines, node)?;
+            let from = self.find(lines, from)?;
+            Ok(node.has_flag("master") && from.master.as_ref() == Some(&node.id))
+        };
+        let request = |lines: &[NodeLine]| {
+            if !self.find(lines, node)?.has_flag("master") {
+                self.access.connect(node)?.call(&["CLUSTER", "FAILOVER"])?;
+            }
+            Ok(())
+        };
+        self.retry_until(
+            &self.wait(format!("{node} to take over"), &|lines| with_master(lines, node)),
+            is_done,
+            request,
+        )
+    }
+
+    fn forget(&mut self, node: &str) -> anyhow::Result<()> {
+        let lines = self.access.nodes()?;
+        let removed_id = self.find(&lines, node)?.id.clone();
+        let others =
+            lines.iter().filter(|line| line.id != removed_id).map(|line| line.address.clone());
+        // A removed node keeps reporting its stale topology.
+        self.access = self.access.with_seeds(others.collect());
+        let is_done = |lines: &[NodeLine]| Ok(lines.iter().all(|line| line.id != removed_id));
+        let request = |_: &[NodeLine]| {
+            self.access.connect_any()?.0.call(&["CLUSTER", "FORGET", &removed_id])?;
+            Ok(())
+        };
+        self.retry_until(
+            &self.wait(format!("{node} to leave"), &|_| Vec::new()),
+            is_done,
+            request,
+        )?;
+        reset(&self.access, node);
+        Ok(())
+    }
+
+    /// Checks that the plan's moves fit. Their nodes may take a while to answer, as in any step.
+    pub(super) fn check_memory(&self, plan: &Plan) -> anyhow::Result<()> {
+        let refusal = Cell::new(None);
+        let is_done = |_: &[NodeLine]| match plan.check_memory(&self.access) {
+            Err(error) if error.is::<DoesNotFit>() => {
+                refusal.set(Some(error));
+                Ok(true)
+            }
+            outcome => outcome.map(|()| true),
+        };
+        let target = |step: &Step| match step {
+            Step::Move { to, .. } => Some(to.clone()),
+            _ => None,
+        };
+        let wait = Wait {
+            what: "the memory use of the masters".to_owned(),
+            nodes: &|_| {
+                BTreeSet::from_iter(plan.steps.iter().filter_map(target)).into_iter().collect()
+            },
+            stall_timeout: self.stall_timeout,
+        };
+        self.retry_until(&wait, is_done, |_| Ok(()))?;
+        refusal.take().map_or(Ok(()), Err)
+    }
+
+    fn restart(&self, node: &str, command: &str) -> anyhow::Result<()> {
+        let run_id = || {
+            let info = self.access.connect(node)?.text(&["INFO", "server"])?;
+            anyhow::Ok(field(&info, "run_id").map(str::to_owned))
+        };
+        let before = run_id().ok();
+        let mut shell = process::Command::new("sh")
+            .args(["-c", command])
+            .stdin(Stdio::null())
+            .stdout(Stdio::from(io::stderr()))
+            .spawn()
+            .context("cannot start a shell")?;
+        if !wait_until(self.deadline, || !matches!(shell.try_wait(), Ok(None))) {
+            // It may have just exited.
+            let _ = shell.kill().and_then(|()| shell.wait());
+            bail!(
+                "gave up waiting for the command for {node} (--timeout-s), and killed its shell: {command}. It has \
+                 to return once the node is started. See whether {node} runs, then run this command again"
+            );
+        }
+        let status = shell.wait().context("waiting for the shell")?;
+        ensure!(status.success(), "the command for {node} failed ({status}): {command}");
+        let is_done = |_: &[NodeLine]| Ok(run_id().is_ok_and(|now| Some(now) != before));
+        let wait = Wait {
+            what: format!("{node} to come back"),
+            nodes: &|_| vec![node.to_owned()],
+            stall_timeout: self.stall_timeout.saturating_mul(RESTART_STALL_FACTOR),
+        };
+        self.retry_until(&wait, is_done, |_| Ok(()))?;
+        self.wait_until_serving()
+    }
+
+    /// Persists the moved keys on their new owners, since they were durable on the old ones. A
+    /// failure is only a warning, because the move itself succeeded.
+    pub(super) fn persist_moved(&self, steps: &[Step]) -> anyhow::Result<()> {
+        let mut moved = BTreeSet::new();
+        for step in steps {
+            if let Step::Move { slots, .. } = step {
+                moved.extend(expand_ranges(slots));
+            }
+        }
+        if moved.is_empty() {
+            return Ok(());
+        }
+        self.progress.waiting("waiting for the moved keys to be saved");
+        let mut shards = self.access.topology()?.shards;
+        shards.retain(|shard| {
+            shard.slots.iter().any(|(first, last)| moved.range(first..=last).next().is_some())
+        });
+        let warnings = match on_disk::persist_until(&self.access, &shards, Some(self.deadline)) {
+            Ok(written) => written.warnings,
+            Err(error) => vec![format!("{error:#}")],
+        };
+        warnings.iter().for_each(|why| self.progress.note(&format!("Warning: {why}")));
+        Ok(())
+    }
+
+    /// Waits until every node is serving and every replica has synced.
+    pub(super) fn wait_until_serving(&self) -> anyhow::Result<()> {
+        for line in self.access.nodes()? {
+            let serves = || serves(&mut self.access.connect(&line.address)?);
+            // A node also waits for other shards' masters, which may be loading their files.
+            let nodes = |lines: &[NodeLine]| {
+                let mut nodes = BTreeSet::from_iter(with_master(lines, &line.address));
+                let failed = lines.iter().filter(|it| it.has_flag("fail") && !it.slots.is_empty());
+                nodes.extend(failed.map(|it| it.address.clone()));
+                nodes.into_iter().collect()
+            };
+            let wait = self.wait(format!("{} to serve", line.address), &nodes);
+            self.retry_until(&wait, |_| Ok(serves().unwrap_or(false)), |_| Ok(()))?;
+        }
+        Ok(())
+    }
+}
+
+/// Resets a removed node's cluster state. A node that is down finds out when it comes back.
+pub(super) fn reset(access: &Access, node: &str) {
+    let _down = access.connect(node).and_then(|mut node| node.call(&["CLUSTER", "RESET"]));
+}
+
+/// Whether the node runs without slots and peers, as it does after its removal.
+pub(super) fn is_empty_and_alone(access: &Access, node: &str) -> bool {
+    let reply = access.connect(node).and_then(|mut node| node.text(&["CLUSTER", "NODES"]));
+    reply.is_ok_and(
+        |text| matches!(&cluster_nodes::parse(&text)[..], [only] if only.slots.is_empty()),
+    )
+}

@@ -1,0 +1,433 @@
+//! `slotward cluster password`: rotates a user's password without failed logins.
+//!
+//! A user can have several passwords. The first run adds the new one everywhere, then switches
+//! nodes and sentinels that authenticate as this user over to it. `--end-old` removes all other
+//! passwords. Each step is idempotent, so a rerun completes an interrupted run.
+
+use std::io::{self, BufRead, IsTerminal, Write};
+use std::process::{Command, Stdio};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, ensure};
+use clap::Args;
+use sha2::{Digest, Sha256};
+use slotward_admin_client::access::Access;
+use slotward_admin_client::client::{Client, ClientError, any_bytes};
+use slotward_admin_client::progress::Progress;
+use slotward_admin_client::stop;
+use slotward_resp::Value;
+use slotward_resp::info::field;
+
+use super::status::{Report, SentinelOptions};
+
+/// Interval between checks that a node has the change.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// Interval after which the command is sent to a node again.
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+const ENFORCEMENT_TIMEOUT: Duration = Duration::from_secs(10);
+const DEFAULT_USER: &str = "default";
+
+/// The options of `password`.
+#[derive(Debug, Clone, Args)]
+pub struct Password {
+    /// The user whose password to change
+    #[arg(value_name = "NAME", default_value = DEFAULT_USER, value_parser = any_bytes())]
+    name: String,
+    /// The new password; if omitted, it is prompted for or read from standard input
+    #[arg(
+        long,
+        value_name = "PASSWORD",
+        env = "SLOTWARD_NEW_PASS",
+        hide_env_values = true,
+        value_parser = any_bytes()
+    )]
+    new_pass: Option<String>,
+    /// Revoke the user's older passwords, once every client has the new one
+    #[arg(long)]
+    end_old: bool,
+    #[command(flatten)]
+    sentinels: SentinelOptions,
+    /// Timeout in seconds
+    #[arg(long, default_value_t = 60)]
+    timeout_s: u64,
+    /// Whether a controller manages the nodes' files.
+    #[arg(skip)]
+    skips_files: bool,
+}
+
+/// Rotates a user's password.
+pub fn password(access: &Access, options: &Password) -> anyhow::Result<()> {
+    stop::listen()?;
+    rotate(access, options)
+}
+
+/// Adds a password for the default user or, with `end_old`, revokes all others.
+pub(super) fn rotate_default(access: &Access, new: &str, end_old: bool) -> anyhow::Result<()> {
+    let name = DEFAULT_USER.to_owned();
+    let new_pass = Some(new.to_owned());
+    rotate(
+        access,
+        &Password {
+            name,
+            new_pass,
+            end_old,
+            sentinels: SentinelOptions::default(),
+            timeout_s: 10,
+            skips_files: true,
+        },
+    )
+}
+
+fn rotate(access: &Access, options: &Password) -> anyhow::Result<()> {
+    let new = match &options.new_pass {
+        Some(new) => new.clone(),
+        None => prompt_password()?,
+    };
+    ensure!(!new.is_empty(), "the new password is empty");
+    let is_own = access.credentials().0.unwrap_or(DEFAULT_USER) == options.name;
+    let access = &access.with_fallback(is_own.then_some(&new));
+    let nodes = access.live_nodes()?;
+    let (mut first, _) = access.connect_any()?;
+    let known = first.call(&["ACL", "GETUSER", &options.name])?;
+    ensure!(
+        known.as_array().is_some_and(|user| !user.is_empty()),
+        "there is no user '{}'",
+        options.name
+    );
+    let status = first.text(&["SLOTWARD", "STATUS"]).unwrap_or_default();
+    let report: Report = serde_json::from_str(&status).unwrap_or_default();
+    check_other_groups(access, &report, &nodes)?;
+    let rotation = Rotation {
+        access,
+        name: &options.name,
+        new_password: &new,
+        skips_files: options.skips_files,
+        deadline: Instant::now() + Duration::from_secs(options.timeout_s),
+        progress: &Progress::new("Password", nodes.len() * 2),
+    };
+    let region = super::regions::own_status(access).ok().and_then(|status| status.region);
+    if let Some(region) = region.filter(|region| region.with_users && !region.role.is_follower()) {
+        rotation.progress.note(&format!(
+            "Warning: region {} follows these users. If its nodes log in as '{}', they change to a random password \
+             when the old one ends. To add nodes there, run there: slotward cluster config masterauth=NEW-PASSWORD",
+            region.peer_name, options.name
+        ));
+    }
+    if !options.end_old {
+        if report.has_sentinels()
+            && report.slots_assigned == 0
+            && options.sentinels.addresses().is_empty()
+        {
+            rotation.progress.note(
+                "If the sentinels log in as this user, update their auth-pass with --sentinels",
+            );
+        }
+        return rotation.begin(&nodes, &options.sentinels);
+    }
+    let sentinels = report.sentinels.iter().filter(|one| one.down).map(|one| &one.address);
+    for address in report.dead_nodes().map(|node| &node.address).chain(sentinels) {
+        rotation.progress.note(&format!(
+            "Warning: the old cluster key stays valid until {address} returns or is removed"
+        ));
+    }
+    rotation.revoke_old(&nodes)
+}
+
+/// Groups with common sentinels share their users from the first change on. That must not lock out a group's clients.
+fn check_other_groups(access: &Access, report: &Report, nodes: &[String]) -> anyhow::Result<()> {
+    for shard in &report.shards {
+        let master = shard.members.first().map(|node| node.endpoint(access.uses_tls()));
+        let Some(master) = master.filter(|master| !nodes.contains(master)) else { continue };
+        let reply = access.connect(&master).and_then(|mut client| client.call(&["ACL", "WHOAMI"]));
+        ensure!(
+            !matches!(reply, Err(ClientError::ErrorReply(..))),
+            "the group {} has the same sentinels and other credentials, which this change would replace \
+             (docs/operate/security.md)",
+            shard.name
+        );
+    }
+    Ok(())
+}
+
+/// Reads the new password from the terminal or a pipe.
+fn prompt_password() -> anyhow::Result<String> {
+    let stdin = io::stdin();
+    let echo = |how: &str| {
+        // Without `stty` the password is echoed, which is better than failing.
+        let _seen = Command::new("stty").arg(how).stderr(Stdio::null()).status();
+    };
+    let is_terminal = stdin.is_terminal();
+    if is_terminal {
+        write!(io::stderr(), "New password: ")?;
+        echo("-echo");
+    }
+    let mut line = Vec::new();
+    let read = stdin.lock().read_until(b'\n', &mut line);
+    if is_terminal {
+        echo("echo");
+        writeln!(io::stderr())?;
+    }
+    read.context("the password cannot be read")?;
+    let line = line.strip_suffix(b"\n").unwrap_or(&line);
+    // As in the files that the nodes read their passwords from.
+    let line = line.strip_suffix(b"\r").unwrap_or(line);
+    let line = line.strip_prefix("\u{feff}".as_bytes()).unwrap_or(line);
+    Ok(slotward_config::text_of(line))
+}
+
+/// One user's change of password.
+struct Rotation<'c> {
+    access: &'c Access,
+    name: &'c str,
+    new_password: &'c str,
+    skips_files: bool,
+    deadline: Instant,
+    progress: &'c Progress,
+}
+
+impl Rotation<'_> {
+    fn begin(&self, nodes: &[String], sentinels: &SentinelOptions) -> anyhow::Result<()> {
+        // A user without a password accepts the new one already, and will accept nothing else.
+        let is_first = self.is_nopass(&mut self.access.connect_any()?.0)?;
+        if is_first {
+            self.update_logins(nodes, sentinels)?;
+            self.add_password(nodes)?;
+        } else {
+            self.add_password(nodes)?;
+            self.update_logins(nodes, sentinels)?;
+        }
+        for node in nodes {
+            self.save_files(node, &mut self.access.connect(node)?);
+        }
+        self.wait_for_enforcement()?;
+        self.progress.finish(&match is_first {
+            true => format!("'{}' needs the password from now on.", self.name),
+            false => format!(
+                "'{}' may log in with the old password and the new one. When all clients have the \
+                 new one, revoke the others: slotward cluster password {0} --end-old",
+                self.name
+            ),
+        });
+        Ok(())
+    }
+
+    fn is_nopass(&self, client: &mut Client) -> Result<bool, ClientError> {
+        Ok(self.user_field(client, "flags")?.iter().any(|flag| flag == "nopass"))
+    }
+
+    fn add_password(&self, nodes: &[String]) -> anyhow::Result<()> {
+        let add_rule = format!(">{}", self.new_password);
+        for node in nodes {
+            self.apply_until(node, &["ACL", "SETUSER", self.name, &add_rule], |client| {
+                Ok(self.passwords(client)?.contains(&self.digest()))
+            })?;
+            self.progress.done(&format!("{node} accepts the new password"));
+        }
+        Ok(())
+    }
+
+    /// Switches nodes and sentinels that authenticate as this user to the new password.
+    fn update_logins(&self, nodes: &[String], sentinels: &SentinelOptions) -> anyhow::Result<()> {
+        for node in nodes {
+            let mut client = self.access.connect(node)?;
+            if master_user(&mut client)? == self.name {
+                // Prefer a shared setting, which the sentinels persist, so that a restart does not
+                // bring back the old password.
+                let shared = ["SLOTWARD", "SETTINGS", "SET", "masterauth", self.new_password];
+                let own = ["CONFIG", "SET", "masterauth", self.new_password];
+                let command = if client.call(&shared).is_ok() { &shared[..] } else { &own };
+                self.apply_until(node, command, |client| {
+                    Ok(setting(client, "masterauth")? == self.new_password)
+                })?;
+                self.progress.done(&format!("{node} logs in to others with the new password"));
+            } else {
+                self.progress.done(&format!("{node} logs in to others as another user"));
+            }
+        }
+        // Sentinels do not log in to the nodes of a cluster.
+        if self.access.nodes().is_ok() { Ok(()) } else { self.update_sentinels(nodes, sentinels) }
+    }
+
+    /// Waits for the sentinels' gRPC ports to require authentication, which follows shortly after
+    /// the first password.
+    fn wait_for_enforcement(&self) -> anyhow::Result<()> {
+        let mut client = self.access.connect_any()?.0;
+        let started = Instant::now();
+        while self.name == DEFAULT_USER
+            && let Ok(status) = client.text(&["SLOTWARD", "STATUS"])
+        {
+            let report: Report = serde_json::from_str(&status).unwrap_or_default();
+            if report.authentication.is_empty() || report.authentication == "enforced" {
+                break;
+            }
+            if started.elapsed() > ENFORCEMENT_TIMEOUT {
+                self.progress.note("Warning: the gRPC ports are still open. `slotward cluster doctor` says what to do");
+                break;
+            }
+            stop::check()?;
+            thread::sleep(POLL_INTERVAL);
+        }
+        Ok(())
+    }
+
+    fn revoke_old(&self, nodes: &[String]) -> anyhow::Result<()> {
+        for node in nodes {
+            let mut client = self.access.connect(node)?;
+            ensure!(
+                self.passwords(&mut client)?.contains(&self.digest()),
+                "{node} does not accept this password for '{}': run without --end-old first",
+                self.name
+            );
+            ensure!(
+                master_user(&mut client)? != self.name
+                    || setting(&mut client, "masterauth")? == self.new_password,
+                "{node} still logs in to others with an older password: run without --end-old first"
+            );
+            self.progress.done(&format!("{node} has the new password"));
+        }
+        let password_rule = format!(">{}", self.new_password);
+        for node in nodes {
+            self.apply_until(
+                node,
+                &["ACL", "SETUSER", self.name, "resetpass", &password_rule],
+                |client| Ok(self.passwords(client)? == [self.digest()]),
+            )?;
+            self.save_files(node, &mut self.access.connect(node)?);
+            self.progress.done(&format!("{node} accepts no other password"));
+        }
+        self.progress.finish(&format!("'{}' has one password.", self.name));
+        Ok(())
+    }
+
+    /// Sends `command` to a node, repeating it periodically, until `is_done` returns true. Sends
+    /// nothing if the change has already propagated.
+    fn apply_until(
+        &self,
+        node: &str,
+        command: &[&str],
+        is_done: impl Fn(&mut Client) -> Result<bool, ClientError>,
+    ) -> anyhow::Result<()> {
+        let mut client = self.access.connect(node)?;
+        let mut sent_at: Option<Instant> = None;
+        loop {
+            stop::check()?;
+            if is_done(&mut client)? {
+                return Ok(());
+            }
+            if sent_at.is_none_or(|at| at.elapsed() > RETRY_INTERVAL) {
+                client.call(command)?;
+                sent_at = Some(Instant::now());
+            }
+            ensure!(
+                Instant::now() < self.deadline,
+                "gave up waiting for {node} to apply the change (--timeout-s). `slotward cluster doctor` says what is \
+                 wrong; then run this command again"
+            );
+            thread::sleep(POLL_INTERVAL);
+        }
+    }
+
+    /// Returns the digests of the user's passwords on a node; empty for a `nopass` user.
+    fn passwords(&self, client: &mut Client) -> Result<Vec<String>, ClientError> {
+        self.user_field(client, "passwords")
+    }
+
+    fn user_field(&self, client: &mut Client, name: &str) -> Result<Vec<String>, ClientError> {
+        let user = client.call(&["ACL", "GETUSER", self.name])?;
+        let mut pairs = user.as_array().unwrap_or_default().chunks_exact(2);
+        let field = pairs.find(|pair| pair[0].as_str() == Some(name));
+        let all = field.and_then(|pair| pair[1].as_array()).unwrap_or_default();
+        Ok(all.iter().filter_map(|one| one.as_str().map(str::to_owned)).collect())
+    }
+
+    /// The new password's digest, as nodes report it.
+    fn digest(&self) -> String {
+        let digest = Sha256::digest(slotward_config::bytes_of(self.new_password));
+        digest.iter().map(|byte| format!("{byte:02x}")).collect()
+    }
+
+    /// Saves a node's settings and users to its files, if it has any. Sentinels persist the shared
+    /// ones.
+    fn save_files(&self, node: &str, client: &mut Client) {
+        let info = client.text(&["INFO", "server"]).unwrap_or_default();
+        if self.skips_files {
+            return;
+        }
+        let config_file = field(&info, "config_file").unwrap_or_default().to_owned();
+        let acl_file = setting(client, "aclfile").unwrap_or_default();
+        for (file, command) in [(config_file, ["CONFIG", "REWRITE"]), (acl_file, ["ACL", "SAVE"])] {
+            if file.is_empty() {
+                continue;
+            }
+            self.progress.note(&match client.call(&command) {
+                Ok(_) => format!("{node} has rewritten {file}"),
+                Err(error) => {
+                    format!("Warning: the files of {node} still have the old password: {error}")
+                }
+            });
+        }
+        let external = field(&info, "slotward_external_secrets").unwrap_or_default();
+        for name in external.split(',') {
+            let is_affected = match name {
+                "requirepass" => self.name == DEFAULT_USER,
+                "masterauth" => master_user(client).is_ok_and(|user| user == self.name),
+                _ => false,
+            };
+            if is_affected {
+                self.progress.note(&format!(
+                    "{node} reads {name} from an environment variable or its file: put the new \
+                     password there before the node restarts"
+                ));
+            }
+        }
+    }
+
+    /// Updates the credentials of sentinels that monitor these nodes in Redis Sentinel mode.
+    fn update_sentinels(&self, nodes: &[String], options: &SentinelOptions) -> anyhow::Result<()> {
+        for sentinel in options.addresses() {
+            let mut client = options.connect(self.access, sentinel)?;
+            let masters = client.call(&["SENTINEL", "MASTERS"])?;
+            for master in masters.as_array().unwrap_or_default() {
+                let value = |name: &str| {
+                    let mut pairs = master.as_array()?.chunks_exact(2);
+                    pairs.find(|pair| pair[0].as_str() == Some(name))?[1].as_str()
+                };
+                let (Some(name), Some(host), Some(port)) =
+                    (value("name"), value("ip"), value("port"))
+                else {
+                    continue;
+                };
+                if nodes.contains(&format!("{host}:{port}")) {
+                    client.call(&[
+                        "SENTINEL",
+                        "SET",
+                        name,
+                        "auth-pass",
+                        self.new_password,
+                        "auth-user",
+                        self.name,
+                    ])?;
+                    self.progress
+                        .note(&format!("{sentinel} logs in at {name} with the new password"));
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Returns the user as which a node authenticates to other nodes.
+fn master_user(client: &mut Client) -> Result<String, ClientError> {
+    let name = setting(client, "masteruser")?;
+    Ok(if name.is_empty() { DEFAULT_USER.to_owned() } else { name })
+}
+
+fn setting(client: &mut Client, name: &str) -> Result<String, ClientError> {
+    let reply = client.call(&["CONFIG", "GET", name])?;
+    let value = match &reply {
+        Value::Array(pair) => pair.get(1).and_then(Value::as_bytes),
+        _ => None,
+    };
+    Ok(slotward_config::text_of(value.unwrap_or_default()))
+}
