@@ -304,8 +304,8 @@ impl<'a> Db<'a> {
         let selected_db = std::mem::replace(&mut self.index, db);
         let actor = std::mem::take(&mut self.actor);
         let mut removed = 0;
-        let raw = self.find_mut(key).map(|cell| cell.raw());
-        if let Some((kind, members)) = raw.and_then(|raw| self.expiring_mut_raw(key, raw)) {
+        let ptr = self.find_ptr(key);
+        if let Some((kind, members)) = ptr.and_then(|ptr| self.expiring_mut_at(key, ptr)) {
             let fields = take(members);
             let emptied = members.member_count() == 0;
             if fields.is_empty() {

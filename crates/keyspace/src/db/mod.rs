@@ -5,6 +5,7 @@
 #![allow(unsafe_code)]
 
 mod defrag;
+mod entry_ptr;
 mod expiry;
 mod offload;
 mod read;
@@ -21,6 +22,7 @@ use bytes::Bytes;
 use slotward_tier::Location;
 use slotward_types::{Slot, UnixMillis};
 
+use self::entry_ptr::EntryPtr;
 use crate::access::AccessClock;
 
 use crate::entry::{Entry, EntryView};
@@ -28,7 +30,7 @@ use crate::hash::Key;
 use crate::keyspace::{DbIndex, Keyspace};
 use crate::listen::{DbEvent, DbEvents};
 use crate::lock::Locked;
-use crate::table::{OccupiedEntry, Table, Thin};
+use crate::table::{OccupiedEntry, Table};
 use crate::value::{EncodingLimits, Kind, Value};
 use crate::watch::Watch;
 
@@ -77,7 +79,7 @@ struct MutBorrow {
     slot: Slot,
     db: DbIndex,
     /// The entry, which does not move until `end_borrow`.
-    raw: u64,
+    ptr: EntryPtr,
     memory_before: usize,
     /// The earliest field expiry time before the borrow.
     expiry_before: Option<UnixMillis>,
@@ -325,6 +327,12 @@ impl<'a> Db<'a> {
         self.table_mut(self.index, key.slot)?.find_mut(key.hash, key.bytes)
     }
 
+    /// Like `find_mut`, but returns only a pointer.
+    #[inline]
+    fn find_ptr(&mut self, key: &Key<'_>) -> Option<EntryPtr> {
+        self.find_mut(key).as_ref().map(EntryPtr::of)
+    }
+
     /// Ends the outstanding mutable borrow, if any, and updates counters and watches.
     #[inline]
     fn end_borrow(&mut self) {
@@ -336,7 +344,7 @@ impl<'a> Db<'a> {
     fn account_borrow(&self, active_borrow: &MutBorrow) {
         // SAFETY: every method that moves or drops an entry calls `end_borrow` first, and the slot
         // is held for this view's lifetime.
-        let view: EntryView<'_> = unsafe { <Entry as Thin>::view(active_borrow.raw) };
+        let view: EntryView<'_> = unsafe { active_borrow.ptr.view() };
         self.count_bytes(active_borrow.db, active_borrow.memory_before, view.memory());
         let expiry = view.field_expiry();
         self.field_expiry_changed(

@@ -8,11 +8,10 @@ use std::collections::BTreeMap;
 
 use slotward_tier::{AppendError, Item, Location, Purpose, Record};
 
-use super::{Db, SampledKey};
+use super::{Db, EntryPtr, SampledKey};
 use crate::entry::{Entry, EntryView};
 use crate::hash::Key;
 use crate::keyspace::DbIndex;
-use crate::table::Thin;
 use crate::tiering::{self, SizeRange, Tiering};
 use crate::value::{Str, Value, ValueRef};
 
@@ -77,12 +76,12 @@ impl<'a> Db<'a> {
     }
 
     /// Replaces a key's entry by one with the same contents, and returns its address.
-    fn exchange(&mut self, db: DbIndex, key: &Key<'_>, new: Entry) -> u64 {
+    fn exchange(&mut self, db: DbIndex, key: &Key<'_>, new: Entry) -> EntryPtr {
         let table = self.table_mut(db, key.slot).expect("the key exists");
         let mut occupied = table.find_mut(key.hash, key.bytes).expect("the key exists");
         let old = occupied.replace(new);
         self.count_bytes(db, old.view().memory(), occupied.view().memory());
-        occupied.raw()
+        EntryPtr::of(&occupied)
     }
 
     /// Builds the value of a record. Blocks, unless the record is prefetched.
@@ -100,14 +99,14 @@ impl<'a> Db<'a> {
 
     /// Like [`Db::load`], for an entry that was just looked up. Returns its new address.
     #[inline]
-    pub(super) fn resident(&mut self, key: &Key<'_>, raw: u64) -> u64 {
+    pub(super) fn resident(&mut self, key: &Key<'_>, ptr: EntryPtr) -> EntryPtr {
         // SAFETY: the entry is live; the view is not kept.
-        let is_offloaded = unsafe { <Entry as Thin>::view(raw) }.is_offloaded();
-        if is_offloaded { self.load_entry(key) } else { raw }
+        let is_offloaded = unsafe { ptr.view() }.is_offloaded();
+        if is_offloaded { self.load_entry(key) } else { ptr }
     }
 
     #[cold]
-    fn load_entry(&mut self, key: &Key<'_>) -> u64 {
+    fn load_entry(&mut self, key: &Key<'_>) -> EntryPtr {
         let entry = self.stored_entry(key).expect("the key exists");
         let loaded = entry.with_loaded(self.read_record(entry.record().expect("it is offloaded")));
         self.exchange(self.index, key, loaded)
@@ -116,19 +115,19 @@ impl<'a> Db<'a> {
     /// Prepares a read of an offloaded key, before the access is recorded: promotes its value if that
     /// is worthwhile. Returns the entry's address.
     #[cold]
-    pub(super) fn consider_promotion(&mut self, key: &Key<'_>, raw: u64) -> u64 {
+    pub(super) fn consider_promotion(&mut self, key: &Key<'_>, ptr: EntryPtr) -> EntryPtr {
         // SAFETY: the entry is live; the view is not kept.
-        let sampled = SampledKey::of(unsafe { <Entry as Thin>::view(raw) }, self.clock);
-        if self.tiering().should_promote(&sampled) { self.load_entry(key) } else { raw }
+        let sampled = SampledKey::of(unsafe { ptr.view() }, self.clock);
+        if self.tiering().should_promote(&sampled) { self.load_entry(key) } else { ptr }
     }
 
     /// An entry with the value of a live one: itself, or a temporary copy if it is offloaded.
     ///
     /// Reads therefore work without room in memory, and do not have to cause a later write.
     #[inline]
-    pub(super) fn readable(&mut self, raw: u64) -> EntryView<'_> {
+    pub(super) fn readable(&mut self, ptr: EntryPtr) -> EntryView<'_> {
         // SAFETY: the entry is live, and the borrow does not outlive `&mut self`.
-        let view: EntryView<'_> = unsafe { <Entry as Thin>::view(raw) };
+        let view: EntryView<'_> = unsafe { ptr.view() };
         if view.is_offloaded() { self.temporary_copy(view) } else { view }
     }
 
@@ -150,26 +149,26 @@ impl<'a> Db<'a> {
     }
 
     /// The values of several live entries at once.
-    pub(super) fn values_of(&mut self, raws: &[Option<u64>]) -> Vec<Option<ValueRef<'_>>> {
+    pub(super) fn values_of(&mut self, ptrs: &[Option<EntryPtr>]) -> Vec<Option<ValueRef<'_>>> {
         // SAFETY: the entries are live, and no borrow outlives `&mut self`.
-        let view = |raw: u64| unsafe { <Entry as Thin>::view(raw) };
+        let view = |ptr: EntryPtr| unsafe { ptr.view() };
         if let Some(cold) = &mut self.cold {
             cold.copies.clear();
         }
         // A key may be named any number of times.
         let mut copy_indexes = BTreeMap::new();
-        for &raw in raws.iter().flatten().filter(|raw| view(**raw).is_offloaded()) {
+        for &ptr in ptrs.iter().flatten().filter(|ptr| view(**ptr).is_offloaded()) {
             let next_index = copy_indexes.len();
-            copy_indexes.entry(raw).or_insert_with(|| {
-                self.add_copy(view(raw));
+            copy_indexes.entry(ptr).or_insert_with(|| {
+                self.add_copy(view(ptr));
                 next_index
             });
         }
         let copies = self.cold.as_ref().map_or(&[][..], |cold| &cold.copies);
-        let value = |raw: u64| match copy_indexes.get(&raw) {
+        let value = |ptr: EntryPtr| match copy_indexes.get(&ptr) {
             Some(index) => copies[*index].1.view().value(),
-            None => view(raw).value(),
+            None => view(ptr).value(),
         };
-        raws.iter().map(|raw| raw.map(value)).collect()
+        ptrs.iter().map(|ptr| ptr.map(value)).collect()
     }
 }

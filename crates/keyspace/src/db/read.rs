@@ -8,14 +8,13 @@ use slotward_tier::Record;
 use slotward_timeseries::Series;
 use slotward_types::{ModuleValue, UnixMillis};
 
-use super::{Db, ExpiryPolicy};
+use super::{Db, EntryPtr, ExpiryPolicy};
 use crate::collections::{
     Array, Expiring, HashView, List, SetView, Stream, VectorSet, View, ZSetView,
 };
 use crate::entry::{Collection, Entry, EntryView, Foreign, collection_ref};
 use crate::hash::Key;
 use crate::listen::DbEvent;
-use crate::table::Thin;
 use crate::value::{Kind, ObjectInfo, Str, Value, ValueRef, WrongType};
 
 impl Db<'_> {
@@ -25,48 +24,53 @@ impl Db<'_> {
         self.table_at(self.index, key.slot)?.find(key.hash, key.bytes)
     }
 
-    /// Returns the key's raw entry pointer, after applying the expiry policy.
+    /// Returns the key's entry, after applying the expiry policy.
     #[inline]
-    pub(super) fn live_entry(&mut self, key: &Key<'_>) -> Option<u64> {
+    pub(super) fn live_entry(&mut self, key: &Key<'_>) -> Option<EntryPtr> {
         self.live_entry_with(key, self.may_hide_members)
     }
 
     /// Like `live_entry`, for an operation that does not look at members.
     #[inline]
-    pub(super) fn live_key(&mut self, key: &Key<'_>) -> Option<u64> {
+    pub(super) fn live_key(&mut self, key: &Key<'_>) -> Option<EntryPtr> {
         self.live_entry_with(key, true)
     }
 
     #[inline]
-    fn live_entry_with(&mut self, key: &Key<'_>, may_hide_members: bool) -> Option<u64> {
+    fn live_entry_with(&mut self, key: &Key<'_>, may_hide_members: bool) -> Option<EntryPtr> {
         self.end_borrow();
         let occupied = self.find_mut(key)?;
         let view = occupied.view();
-        let raw = occupied.raw();
+        let ptr = EntryPtr::of(&occupied);
         if view.is_expired(self.now) && !self.handle_expired(key) {
             return None;
         }
         match view.field_expiry() {
-            Some(at) if self.now > at => self.handle_expired_fields(key, raw, may_hide_members),
-            _ => Some(raw),
+            Some(at) if self.now > at => self.handle_expired_fields(key, ptr, may_hide_members),
+            _ => Some(ptr),
         }
     }
 
     /// Applies the expiry policy to a collection with expired members. Returns its entry if any member
     /// remains visible.
     #[cold]
-    fn handle_expired_fields(&mut self, key: &Key<'_>, raw: u64, may_hide: bool) -> Option<u64> {
+    fn handle_expired_fields(
+        &mut self,
+        key: &Key<'_>,
+        ptr: EntryPtr,
+        may_hide: bool,
+    ) -> Option<EntryPtr> {
         match self.policy {
             ExpiryPolicy::Delete => {
                 self.expire_on_access(key, may_hide);
-                self.find_mut(key).map(|occupied| occupied.raw())
+                self.find_ptr(key)
             }
             ExpiryPolicy::Hide => {
                 // SAFETY: the entry is live; the view is not kept.
-                let is_expired = unsafe { <Entry as Thin>::view(raw) }.is_fully_expired(self.now);
-                (!is_expired).then_some(raw)
+                let is_expired = unsafe { ptr.view() }.is_fully_expired(self.now);
+                (!is_expired).then_some(ptr)
             }
-            ExpiryPolicy::Ignore => Some(raw),
+            ExpiryPolicy::Ignore => Some(ptr),
         }
     }
 
@@ -116,20 +120,20 @@ impl Db<'_> {
 
     /// Like `live_entry`, but counts a hit or a miss.
     #[inline]
-    pub(super) fn lookup(&mut self, key: &Key<'_>) -> Option<u64> {
+    pub(super) fn lookup(&mut self, key: &Key<'_>) -> Option<EntryPtr> {
         let found = self.live_entry(key);
         self.count_lookup(key, found)
     }
 
     /// Like `live_key`, but counts a hit or a miss.
     #[inline]
-    fn lookup_key(&mut self, key: &Key<'_>) -> Option<u64> {
+    fn lookup_key(&mut self, key: &Key<'_>) -> Option<EntryPtr> {
         let found = self.live_key(key);
         self.count_lookup(key, found)
     }
 
     #[inline]
-    fn count_lookup(&mut self, key: &Key<'_>, found: Option<u64>) -> Option<u64> {
+    fn count_lookup(&mut self, key: &Key<'_>, found: Option<EntryPtr>) -> Option<EntryPtr> {
         if found.is_some() {
             self.hits += 1;
         } else {
@@ -142,38 +146,38 @@ impl Db<'_> {
     /// Looks up the live entry and records the access.
     #[inline]
     fn lookup_and_touch(&mut self, key: &Key<'_>) -> Option<EntryView<'_>> {
-        let raw = self.lookup(key)?;
-        Some(self.read_entry(key, raw))
+        let ptr = self.lookup(key)?;
+        Some(self.read_entry(key, ptr))
     }
 
     /// Records a read of an entry that was just looked up, and returns an entry with its value.
     #[inline]
-    fn read_entry(&mut self, key: &Key<'_>, raw: u64) -> EntryView<'_> {
-        let raw = self.begin_read(key, raw);
-        self.readable(raw)
+    fn read_entry(&mut self, key: &Key<'_>, ptr: EntryPtr) -> EntryView<'_> {
+        let ptr = self.begin_read(key, ptr);
+        self.readable(ptr)
     }
 
     /// Records a read of an entry's value. Returns the entry's address, which may have changed.
     #[inline]
-    fn begin_read(&mut self, key: &Key<'_>, raw: u64) -> u64 {
+    fn begin_read(&mut self, key: &Key<'_>, ptr: EntryPtr) -> EntryPtr {
         // SAFETY: the entry is live; the view is not kept.
-        let is_offloaded = unsafe { <Entry as Thin>::view(raw) }.is_offloaded();
-        let raw = if is_offloaded { self.consider_promotion(key, raw) } else { raw };
-        self.touch_entry(raw);
-        raw
+        let is_offloaded = unsafe { ptr.view() }.is_offloaded();
+        let ptr = if is_offloaded { self.consider_promotion(key, ptr) } else { ptr };
+        self.touch_entry(ptr);
+        ptr
     }
 
     /// Records an access to an entry that was just looked up.
     #[inline]
-    fn touch_entry(&mut self, raw: u64) {
+    fn touch_entry(&mut self, ptr: EntryPtr) {
         // SAFETY: the entry is live; the view is not kept.
-        let view = unsafe { <Entry as Thin>::view(raw) };
+        let view = unsafe { ptr.view() };
         Entry::touch(view, self.clock.after_read(view.access()));
     }
 
     /// Whether the key exists. Updates its LRU/LFU metadata.
     pub fn touch(&mut self, key: &Key<'_>) -> bool {
-        self.lookup(key).inspect(|raw| self.touch_entry(*raw)).is_some()
+        self.lookup(key).inspect(|ptr| self.touch_entry(*ptr)).is_some()
     }
 
     /// Whether the key exists. Does not update its LRU/LFU metadata.
@@ -193,18 +197,18 @@ impl Db<'_> {
             self.lookup_and_touch(key)?;
             return self.filtered_value();
         }
-        let raw = self.without_hiding(|db| db.lookup(key))?;
-        Some(self.read_entry(key, raw).value())
+        let ptr = self.without_hiding(|db| db.lookup(key))?;
+        Some(self.read_entry(key, ptr).value())
     }
 
     /// The key's value, of any type. Does not touch the key.
     pub fn peek(&mut self, key: &Key<'_>) -> Option<ValueRef<'_>> {
         let is_filtered = self.prepare_filtered_value(key);
-        let raw = self.without_hiding(|db| db.lookup(key))?;
+        let ptr = self.without_hiding(|db| db.lookup(key))?;
         if is_filtered {
             return self.filtered_value();
         }
-        Some(self.readable(raw).value())
+        Some(self.readable(ptr).value())
     }
 
     /// Returns the values of several keys. Duplicate keys are allowed. The caller hides
@@ -213,14 +217,14 @@ impl Db<'_> {
         // Remove expired keys and promote values first: nothing may change while values are borrowed.
         let is_live: Vec<bool> = keys
             .iter()
-            .map(|key| self.lookup(key).map(|raw| self.begin_read(key, raw)).is_some())
+            .map(|key| self.lookup(key).map(|ptr| self.begin_read(key, ptr)).is_some())
             .collect();
-        let raws: Vec<Option<u64>> = keys
+        let ptrs: Vec<Option<EntryPtr>> = keys
             .iter()
             .zip(is_live)
-            .map(|(key, is_live)| self.find_mut(key).filter(|_| is_live).map(|found| found.raw()))
+            .map(|(key, is_live)| self.find_ptr(key).filter(|_| is_live))
             .collect();
-        self.values_of(&raws)
+        self.values_of(&ptrs)
     }
 
     /// The string at the key.
@@ -259,8 +263,8 @@ impl Db<'_> {
 
     /// The key's string, even if it has expired. Records no access.
     pub fn stored_string(&mut self, key: &Key<'_>) -> Option<Str<'_>> {
-        let raw = self.find_mut(key)?.raw();
-        match self.readable(raw).value() {
+        let ptr = self.find_ptr(key)?;
+        match self.readable(ptr).value() {
             ValueRef::String(string) => Some(string),
             _ => None,
         }
@@ -330,9 +334,9 @@ impl Db<'_> {
     /// When the key holds another type.
     pub fn zset(&mut self, key: &Key<'_>) -> Result<Option<ZSetView<'_>>, WrongType> {
         // Leaving members out of each rank costs as much as removing them once.
-        let Some(raw) = self.without_hiding(|db| db.lookup(key)) else { return Ok(None) };
+        let Some(ptr) = self.without_hiding(|db| db.lookup(key)) else { return Ok(None) };
         let hidden_before = self.hidden_before();
-        let stored = collection_ref(self.read_entry(key, raw)).ok_or(WrongType)?;
+        let stored = collection_ref(self.read_entry(key, ptr)).ok_or(WrongType)?;
         Ok(Some(View::new(stored, hidden_before)))
     }
 

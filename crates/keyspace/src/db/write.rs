@@ -11,7 +11,7 @@ use slotward_suggest::Suggestions;
 use slotward_timeseries::{Label, Series};
 use slotward_types::{ModuleValue, Slot, UnixMillis, note_retained};
 
-use super::{Db, ExpiryPolicy, MutBorrow, SetExpiry};
+use super::{Db, EntryPtr, ExpiryPolicy, MutBorrow, SetExpiry};
 use crate::collections::{Array, Expiring, Hash, List, Set, SortedSet, Stream, VectorSet};
 use crate::counters::DbCounter;
 use crate::entry::{
@@ -86,9 +86,9 @@ impl<'a> Db<'a> {
     /// Whether the string's reported encoding was overridden by [`Db::set_raw_string`],
     /// [`Db::set_text`] or an edit. The flag is lost when the value is taken or copied.
     pub fn has_encoding_override(&mut self, key: &Key<'_>) -> bool {
-        self.live_key(key).is_some_and(|raw| {
+        self.live_key(key).is_some_and(|ptr| {
             // SAFETY: the entry is live; the view is not kept.
-            let entry: EntryView<'_> = unsafe { <Entry as Thin>::view(raw) };
+            let entry: EntryView<'_> = unsafe { ptr.view() };
             match entry.record() {
                 Some(record) => Form::of_record(record).has_encoding_override,
                 None => entry.holder().has_encoding_override(),
@@ -98,9 +98,9 @@ impl<'a> Db<'a> {
 
     /// Restores the encoding override on a string that was just stored at the key.
     pub fn set_encoding_override(&mut self, key: &Key<'_>) {
-        if let Some(raw) = self.live_entry(key) {
+        if let Some(ptr) = self.live_entry(key) {
             // SAFETY: the entry is live; the view is not kept.
-            Entry::set_encoding_override(unsafe { <Entry as Thin>::view(raw) });
+            Entry::set_encoding_override(unsafe { ptr.view() });
         }
     }
 
@@ -115,14 +115,14 @@ impl<'a> Db<'a> {
         key: &Key<'_>,
         change: impl FnOnce(Str<'_>) -> Result<i64, E>,
     ) -> Result<i64, E> {
-        let Some(raw) = self.lookup(key) else {
+        let Some(ptr) = self.lookup(key) else {
             let new = change(Str::Int(0))?;
             self.set_integer(key, new, SetExpiry::Keep);
             return Ok(new);
         };
-        let raw = self.resident(key, raw);
+        let ptr = self.resident(key, ptr);
         // SAFETY: the entry is live; the view is not used past the change.
-        let view: EntryView<'_> = unsafe { <Entry as Thin>::view(raw) };
+        let view: EntryView<'_> = unsafe { ptr.view() };
         let ValueRef::String(old) = view.value() else { return Err(WrongType.into()) };
         let new = change(old)?;
         if !view.is_integer() {
@@ -145,16 +145,16 @@ impl<'a> Db<'a> {
         key: &Key<'_>,
         edit: impl FnOnce(&mut Vec<u8>) -> R,
     ) -> Result<R, WrongType> {
-        let Some(raw) = self.live_entry(key) else {
+        let Some(ptr) = self.live_entry(key) else {
             self.drop_hidden(key);
             let mut bytes = Vec::new();
             let result = edit(&mut bytes);
             self.add(key, Payload::Edited(bytes), None);
             return Ok(result);
         };
-        let raw = self.resident(key, raw);
+        let ptr = self.resident(key, ptr);
         // SAFETY: the entry is live; the view is not used past the change.
-        if !unsafe { <Entry as Thin>::view(raw) }.holder().is_string() {
+        if !unsafe { ptr.view() }.holder().is_string() {
             return Err(WrongType);
         }
         let mut occupied = self.entry_for_write(key).expect("the key is live");
@@ -199,16 +199,16 @@ impl<'a> Db<'a> {
 
     /// Removes the key and returns its value and expiry time.
     pub fn take(&mut self, key: &Key<'_>) -> Option<(Value, Option<UnixMillis>)> {
-        let raw = self.live_key(key)?;
-        self.resident(key, raw);
+        let ptr = self.live_key(key)?;
+        self.resident(key, ptr);
         self.take_entry(self.index, key).map(Entry::into_value)
     }
 
     /// Sets an imported key's idle time or LFU counter, whichever the current access rule tracks.
     pub fn restore_access(&mut self, key: &Key<'_>, idle_seconds: Option<u32>, count: Option<u8>) {
-        if let Some(raw) = self.live_entry(key) {
+        if let Some(ptr) = self.live_entry(key) {
             // SAFETY: the entry is live; the view is not kept.
-            let view = unsafe { <Entry as Thin>::view(raw) };
+            let view = unsafe { ptr.view() };
             Entry::touch(view, self.clock.restored(idle_seconds, count));
         }
     }
@@ -265,21 +265,21 @@ impl<'a> Db<'a> {
     /// Mutably borrows the key's hash, set or sorted set. Call [`Db::mark_unchanged`] if it is not
     /// modified.
     pub fn expiring_mut(&mut self, key: &Key<'_>) -> Option<&mut dyn Expiring> {
-        let raw = self.live_entry(key)?;
-        Some(self.expiring_mut_raw(key, raw)?.1)
+        let ptr = self.live_entry(key)?;
+        Some(self.expiring_mut_at(key, ptr)?.1)
     }
 
-    pub(super) fn expiring_mut_raw(
+    pub(super) fn expiring_mut_at(
         &mut self,
         key: &Key<'_>,
-        raw: u64,
+        ptr: EntryPtr,
     ) -> Option<(Kind, &mut dyn Expiring)> {
         // SAFETY: the entry is live; the view is not kept.
-        let kind = unsafe { <Entry as Thin>::view(raw) }.kind();
+        let kind = unsafe { ptr.view() }.kind();
         let collection: &mut dyn Expiring = match kind {
-            Kind::Hash => self.collection_mut_raw::<Hash>(key, raw).ok()?,
-            Kind::Set => self.collection_mut_raw::<Set>(key, raw).ok()?,
-            Kind::ZSet => self.collection_mut_raw::<SortedSet>(key, raw).ok()?,
+            Kind::Hash => self.collection_mut_at::<Hash>(key, ptr).ok()?,
+            Kind::Set => self.collection_mut_at::<Set>(key, ptr).ok()?,
+            Kind::ZSet => self.collection_mut_at::<SortedSet>(key, ptr).ok()?,
             _ => return None,
         };
         Some((kind, collection))
@@ -462,52 +462,55 @@ impl<'a> Db<'a> {
         &mut self,
         key: &Key<'_>,
     ) -> Result<Option<&mut C>, WrongType> {
-        let Some(raw) = self.live_entry(key) else { return Ok(None) };
-        self.collection_mut_raw(key, raw).map(Some)
+        let Some(ptr) = self.live_entry(key) else { return Ok(None) };
+        self.collection_mut_at(key, ptr).map(Some)
     }
 
     /// Like `collection_mut`, for an entry that was already looked up.
-    pub(super) fn collection_mut_raw<C: Collection>(
+    pub(super) fn collection_mut_at<C: Collection>(
         &mut self,
         key: &Key<'_>,
-        raw: u64,
+        ptr: EntryPtr,
     ) -> Result<&mut C, WrongType> {
-        let raw = self.resident(key, raw);
+        let ptr = self.resident(key, ptr);
         // SAFETY: the entry is live; the view is not kept.
-        let is_lent = unsafe { <Entry as Thin>::view(raw) }.is_lent();
+        let is_lent = unsafe { ptr.view() }.is_lent();
         let is_shared = is_lent || self.keyspace.snapshots.newest() != 0;
-        let raw = if is_shared { self.make_exclusive::<C>(key, raw)? } else { raw };
-        // SAFETY: the entry is live, and the borrow does not outlive `&mut self`, so access is
-        // exclusive.
-        let mut collection: NonNull<C> = unsafe { collection_at(raw) }.ok_or(WrongType)?;
+        let ptr = if is_shared { self.make_exclusive::<C>(key, ptr)? } else { ptr };
         // SAFETY: the entry is live; the view is not kept.
-        let view: EntryView<'_> = unsafe { <Entry as Thin>::view(raw) };
+        let view: EntryView<'_> = unsafe { ptr.view() };
+        let mut collection: NonNull<C> = collection_at(view).ok_or(WrongType)?;
         Entry::touch(view, self.clock.after_write(view.access()));
         self.active_borrow = Some(MutBorrow {
             slot: key.slot,
             db: self.index,
-            raw,
+            ptr,
             memory_before: view.memory(),
             expiry_before: view.field_expiry(),
             unchanged: false,
         });
-        // SAFETY: as above; all other references to the entry have ended.
+        // SAFETY: the entry is live, all other references to it have ended, and the borrow does not
+        // outlive `&mut self`.
         Ok(unsafe { collection.as_mut() })
     }
 
     /// Captures a collection for running snapshots, and takes it back if it is lent. Returns its
     /// entry.
     #[cold]
-    fn make_exclusive<C: Collection>(&mut self, key: &Key<'_>, raw: u64) -> Result<u64, WrongType> {
+    fn make_exclusive<C: Collection>(
+        &mut self,
+        key: &Key<'_>,
+        ptr: EntryPtr,
+    ) -> Result<EntryPtr, WrongType> {
         // SAFETY: the entry is live; the view is not kept.
-        collection_ref::<C>(unsafe { <Entry as Thin>::view(raw) }).ok_or(WrongType)?;
+        collection_ref::<C>(unsafe { ptr.view() }).ok_or(WrongType)?;
         let mut occupied = self.entry_for_write(key).expect("the key is live");
         if occupied.view().is_lent() {
             let before = occupied.view().memory();
             occupied.update(Entry::into_owned);
             self.count_bytes(self.index, before, occupied.view().memory());
         }
-        Ok(occupied.raw())
+        Ok(EntryPtr::of(&occupied))
     }
 
     /// Prepares for changing the key's value in place. Returns the loan to wait for, if the change
@@ -524,15 +527,15 @@ impl<'a> Db<'a> {
     }
 
     fn collection_or_new<C: Collection>(&mut self, key: &Key<'_>) -> Result<&mut C, WrongType> {
-        let raw = match self.live_entry(key) {
-            Some(raw) => raw,
+        let ptr = match self.live_entry(key) {
+            Some(ptr) => ptr,
             None => {
                 self.drop_hidden(key);
                 self.add(key, C::empty().payload(), None);
                 self.live_entry(key).expect("added above")
             }
         };
-        self.collection_mut_raw(key, raw)
+        self.collection_mut_at(key, ptr)
     }
 
     // --- write primitives

@@ -7,8 +7,7 @@ use slotward_sketch::{Sketch, SketchType};
 use slotward_timeseries::Series;
 
 use super::{
-    ARRAY, Entry, EntryView, HASH, JSON, LIST, Payload, SERIES, SET, SKETCH, STREAM, ZSET,
-    payload_offset,
+    ARRAY, EntryView, HASH, JSON, LIST, Payload, SERIES, SET, SKETCH, STREAM, ZSET, payload_offset,
 };
 use crate::collections::{Array, Hash, List, Set, SortedSet, Stream};
 
@@ -157,13 +156,9 @@ pub(crate) fn collection_ref<C: Collection>(view: EntryView<'_>) -> Option<&C> {
     unsafe { Some(C::downcast_ref(view.at.add(payload_offset(view.shape())))?.as_ref()) }
 }
 
-/// Returns a pointer to a live entry's collection, or `None` if it has another type or is lent.
-///
-/// # Safety
-/// `raw` must be a live entry. Mutating through the result requires exclusive access to the entry.
-pub(crate) unsafe fn collection_at<C: Collection>(raw: u64) -> Option<NonNull<C>> {
-    // SAFETY: guaranteed by the caller.
-    let view: EntryView<'_> = unsafe { Entry::view_of(raw) };
+/// Returns a pointer to an entry's collection, or `None` if it has another type or is lent.
+/// Mutating through the result requires exclusive access to the entry.
+pub(crate) fn collection_at<C: Collection>(view: EntryView<'_>) -> Option<NonNull<C>> {
     if view.kind_code() != C::CODE {
         return None;
     }
