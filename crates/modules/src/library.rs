@@ -102,7 +102,8 @@ fn initialize(
     accept: &dyn Fn(&'static Module) -> Result<(), String>,
 ) -> Result<(), LoadError> {
     let Some(symbol) = find_symbol(module, [c"RedisModule_OnLoad", c"ValkeyModule_OnLoad"]) else {
-        close(module);
+        // SAFETY: the library has registered nothing.
+        unsafe { close(module) };
         return Err(LoadError::Failed("it does not export RedisModule_OnLoad".into()));
     };
     // SAFETY: the ABI gives the function this signature.
@@ -120,7 +121,8 @@ fn initialize(
             reason => LoadError::Failed(reason.unwrap_or("its initialization failed".into())),
         };
         drop(registered);
-        close(module);
+        // SAFETY: `OnLoad` has failed, so the module is never published or called.
+        unsafe { close(module) };
         return Err(error);
     }
     let outcome = match status {
@@ -163,7 +165,9 @@ pub fn unload(module: &'static Module) -> Result<(), String> {
         return Err("operation not possible.".into());
     }
     LOADED.write().retain(|other| !std::ptr::eq(*other, module));
-    close(module);
+    // SAFETY: the module has no types, and is marked as unloaded, which is checked before each of
+    // its commands and callbacks. The server unloads it only while no command is running.
+    unsafe { close(module) };
     Ok(())
 }
 
@@ -201,7 +205,9 @@ fn find_symbol(module: &Module, names: [&CStr; 2]) -> Option<*mut c_void> {
     symbols.into_iter().find(|symbol| !symbol.is_null())
 }
 
-fn close(module: &Module) {
-    // SAFETY: the library is open, and none of its functions is called again.
+/// # Safety
+/// The library is open, and none of its code runs again.
+unsafe fn close(module: &Module) {
+    // SAFETY: guaranteed by the caller.
     unsafe { libc::dlclose(module.library.load(Ordering::Relaxed)) };
 }

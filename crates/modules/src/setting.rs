@@ -163,7 +163,8 @@ impl Setting {
             let mut error = StringRef::default();
             let status = callback(&raw mut error);
             let reason = String::from_utf8_lossy(error.bytes()).into_owned();
-            crate::api::strings::slotward_free_string(Context::CURRENT, error);
+            // SAFETY: the callback has left the string null, or handed over its reference.
+            unsafe { crate::api::strings::slotward_free_string(Context::CURRENT, error) };
             if status == OK { Ok(()) } else { Err(reason) }
         })?
     }

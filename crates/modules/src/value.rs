@@ -87,7 +87,10 @@ pub(crate) struct DataType {
 
 impl DataType {
     /// Takes ownership of a module's value.
-    pub(crate) fn adopt(&'static self, pointer: *mut c_void) -> ModuleValue {
+    ///
+    /// # Safety
+    /// `pointer` is a value of this type that has no other owner: the type's callbacks get it, and free it.
+    pub(crate) unsafe fn adopt(&'static self, pointer: *mut c_void) -> ModuleValue {
         let object = Object { data_type: self, pointer: pointer.into(), frozen: Mutex::default() };
         ModuleValue { object: Arc::new(object), bytes: size_of::<Object>() }
     }
@@ -106,7 +109,8 @@ impl ModuleType for DataType {
         if pointer.is_null() {
             return Err(format!("the module '{module}' rejected it (encoding version {version})"));
         }
-        let mut value = self.adopt(pointer);
+        // SAFETY: the type's `rdb_load` has just created the value.
+        let mut value = unsafe { self.adopt(pointer) };
         if !io.is_fully_read() {
             return Err(format!("the module '{module}' did not read what was saved"));
         }
@@ -198,7 +202,8 @@ impl ModuleObject for Object {
             .module
             .run_if_loaded(|| copy(from.get(), to.get(), self.pointer()))
             .ok()?;
-        (!pointer.is_null()).then(|| self.data_type.adopt(pointer).object)
+        // SAFETY: the type's `copy` has just created the value.
+        (!pointer.is_null()).then(|| unsafe { self.data_type.adopt(pointer) }.object)
     }
 
     fn digest_parts(&self) -> Option<Parts> {

@@ -25,36 +25,45 @@ unsafe extern "C" {
 }
 
 /// Builds a command from a format and its arguments. Returns `None` for an unknown letter.
-fn build_command(name: Text, format: Text, args: VaList) -> Option<OwnedArgs> {
+///
+/// # Safety
+/// `args` has the arguments that `format` describes.
+unsafe fn build_command(name: Text, format: Text, args: VaList) -> Option<OwnedArgs> {
     const MODIFIERS: &[u8] = b"!AR03CSWMEDK";
     let mut argv = OwnedArgs::default();
     argv.push(name.bytes());
     for letter in format.bytes().iter().filter(|letter| !MODIFIERS.contains(letter)) {
-        match letter {
-            b'c' => argv.push(args.text().bytes()),
-            b's' => argv.push(args.string().bytes()),
-            b'b' => argv.push(args.array().items(args.size())),
-            b'l' => argv.push(args.integer().to_string().as_bytes()),
-            b'v' => args
-                .array::<StringRef>()
-                .items(args.size())
-                .iter()
-                .for_each(|arg| argv.push(arg.bytes())),
-            _ => return None,
+        // SAFETY: guaranteed by the caller. An array is followed by its length.
+        unsafe {
+            match letter {
+                b'c' => argv.push(args.text().bytes()),
+                b's' => argv.push(args.string().bytes()),
+                b'b' => argv.push(args.array().items(args.size())),
+                b'l' => argv.push(args.integer().to_string().as_bytes()),
+                b'v' => args
+                    .array::<StringRef>()
+                    .items(args.size())
+                    .iter()
+                    .for_each(|arg| argv.push(arg.bytes())),
+                _ => return None,
+            }
         }
     }
     Some(argv)
 }
 
+/// # Safety
+/// See [`build_command`].
 #[unsafe(no_mangle)]
-extern "C" fn slotward_call(
+unsafe extern "C" fn slotward_call(
     context: Context,
     name: Text,
     format: Text,
     args: VaList,
 ) -> *mut CallReply {
     require_command("Call");
-    let Some(argv) = build_command(name, format, args) else {
+    // SAFETY: guaranteed by the caller.
+    let Some(argv) = (unsafe { build_command(name, format, args) }) else {
         set_errno(libc::EBADF);
         return ptr::null_mut();
     };
@@ -94,10 +103,13 @@ extern "C" fn slotward_call(
     reply
 }
 
+/// # Safety
+/// See [`build_command`].
 #[unsafe(no_mangle)]
-extern "C" fn slotward_replicate(name: Text, format: Text, args: VaList) -> c_int {
-    let is_valid =
-        build_command(name, format, args).and_then(|argv| with_host(|host| host.replicate(argv)));
+unsafe extern "C" fn slotward_replicate(name: Text, format: Text, args: VaList) -> c_int {
+    // SAFETY: guaranteed by the caller.
+    let argv = unsafe { build_command(name, format, args) };
+    let is_valid = argv.and_then(|argv| with_host(|host| host.replicate(argv)));
     status(is_valid == Some(true))
 }
 

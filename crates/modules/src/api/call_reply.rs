@@ -136,10 +136,14 @@ fn expose(bytes: Option<&[u8]>, len: Out<usize>) -> *const u8 {
 }
 
 /// Elements are freed with the outermost reply.
-extern "C" fn free(reply: *mut CallReply) {
-    // SAFETY: the module passes null or a live reply.
+///
+/// # Safety
+/// `reply` is null or a live reply, which is not used again if it is an outermost one.
+unsafe extern "C" fn free(reply: *mut CallReply) {
+    // SAFETY: guaranteed by the caller.
     if unsafe { reply.as_ref() }.is_some_and(|reply| reply.is_outermost) {
-        memory::free_boxed(reply);
+        // SAFETY: a module gets an outermost reply only from `boxed`, and it is still live.
+        unsafe { memory::free_boxed(reply) };
     }
 }
 

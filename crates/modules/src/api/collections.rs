@@ -33,12 +33,16 @@ const COUNT_ALL: c_int = 1 << 4;
 const DELETE: usize = 1;
 const LIST_HEAD: c_int = 0;
 
-fn next_field(flags: c_int, args: VaList) -> Option<Vec<u8>> {
+/// # Safety
+/// The next argument is null or a field: a C string with `C_FIELDS`, otherwise a module string.
+unsafe fn next_field(flags: c_int, args: VaList) -> Option<Vec<u8>> {
     if flags & C_FIELDS != 0 {
-        let field = args.text();
+        // SAFETY: guaranteed by the caller.
+        let field = unsafe { args.text() };
         return (!field.is_null()).then(|| field.bytes().to_vec());
     }
-    let field = args.string();
+    // SAFETY: guaranteed by the caller.
+    let field = unsafe { args.string() };
     (!field.0.is_null()).then(|| field.bytes().to_vec())
 }
 
@@ -51,27 +55,36 @@ fn has_field(key: KeyHandle, field: &[u8]) -> bool {
     key.run("HEXISTS", &[field]).is_some_and(|reply| reply.contents() == b"1")
 }
 
+/// # Safety
+/// `args` has pairs of a field and a result pointer, then null. A result is an `int` with `EXISTS`,
+/// otherwise a module string.
 #[unsafe(no_mangle)]
-extern "C" fn slotward_hash_get(key: KeyHandle, flags: c_int, args: VaList) -> c_int {
+unsafe extern "C" fn slotward_hash_get(key: KeyHandle, flags: c_int, args: VaList) -> c_int {
     if flags >= COUNT_ALL << 1 {
         super::unsupported::refuse("HashGet with a flag for field TTLs");
     }
     if !matches!(key.kind(), None | Some(Kind::Hash)) {
         return ERR;
     }
-    while let Some(field) = next_field(flags, args) {
+    // SAFETY: each round reads a whole pair, so a field or null is next.
+    while let Some(field) = unsafe { next_field(flags, args) } {
         if flags & EXISTS != 0 {
-            args.out().set(c_int::from(has_field(key, &field)));
+            // SAFETY: the field is followed by a pointer to an `int`.
+            unsafe { args.out() }.set(c_int::from(has_field(key, &field)));
         } else {
-            args.out().set(to_string(key.run("HGET", &[&field])));
+            // SAFETY: the field is followed by a pointer for a module string.
+            unsafe { args.out() }.set(to_string(key.run("HGET", &[&field])));
         }
     }
     OK
 }
 
 /// Returns the number of existing fields that were changed, or with `COUNT_ALL` of all fields.
+///
+/// # Safety
+/// `args` has pairs of a field and a module string or `DELETE`, then null.
 #[unsafe(no_mangle)]
-extern "C" fn slotward_hash_set(key: KeyHandle, flags: c_int, args: VaList) -> c_int {
+unsafe extern "C" fn slotward_hash_set(key: KeyHandle, flags: c_int, args: VaList) -> c_int {
     let checks = [
         (flags & !(NX | XX | C_FIELDS | COUNT_ALL) == 0, libc::EINVAL),
         (matches!(key.kind(), None | Some(Kind::Hash)), libc::ENOTSUP),
@@ -82,8 +95,10 @@ extern "C" fn slotward_hash_set(key: KeyHandle, flags: c_int, args: VaList) -> c
         return 0;
     }
     let mut count = 0;
-    while let Some(field) = next_field(flags, args) {
-        let value = args.string();
+    // SAFETY: each round reads a whole pair, so a field or null is next.
+    while let Some(field) = unsafe { next_field(flags, args) } {
+        // SAFETY: the field is followed by its value. `DELETE` is only compared, never read.
+        let value = unsafe { args.string() };
         let exists = has_field(key, &field);
         if (exists && flags & NX != 0) || (!exists && flags & XX != 0) {
             continue;

@@ -113,8 +113,11 @@ impl CommandInfo {
         row.complexity = self.complexity.leak();
         row.since = self.since.leak();
         row.tips = Vec::from_iter(self.tips.leak().split_whitespace()).leak();
-        row.args = convert_args(&self.args, layout)?;
-        let history = self.history.until(layout.history_entry_bytes, |[since, _]| since.is_null());
+        // SAFETY: the module has passed the layout together with the arguments.
+        row.args = unsafe { convert_args(&self.args, layout) }?;
+        // SAFETY: the ABI ends the array with a zeroed entry, and the layout is the module's own.
+        let history =
+            unsafe { self.history.until(layout.history_entry_bytes, |[since, _]| since.is_null()) };
         row.history =
             Vec::from_iter(history.map(|[since, change]| (since.leak(), change.leak()))).leak();
         let count = self.arity.unsigned_abs().try_into().ok()?;
@@ -124,7 +127,9 @@ impl CommandInfo {
             _ => row.arity = Arity::AtLeast(count),
         }
         if !self.key_specs.is_null() {
-            let specs = self.key_specs.until(layout.key_spec_bytes, |spec| spec.begin_kind == 0);
+            // SAFETY: the ABI ends the array with a zeroed spec, and the layout is the module's own.
+            let specs =
+                unsafe { self.key_specs.until(layout.key_spec_bytes, |spec| spec.begin_kind == 0) };
             row.keys = specs.map(RawKeySpec::convert).collect::<Option<Vec<_>>>()?.leak();
         }
         draft.row = row;
@@ -175,10 +180,13 @@ impl RawKeySpec {
     }
 }
 
-fn convert_args(args: &Array<RawArg>, layout: &Layout) -> Option<&'static [Arg]> {
+/// # Safety
+/// `layout` is that of the module's header, with which `args` was compiled.
+unsafe fn convert_args(args: &Array<RawArg>, layout: &Layout) -> Option<&'static [Arg]> {
     let optional = |text: Text| (!text.is_null()).then(|| text.leak());
     let mut converted = Vec::new();
-    for arg in args.until(layout.arg_bytes, |arg| arg.name.is_null()) {
+    // SAFETY: the ABI ends the array with a zeroed argument, and the caller guarantees the stride.
+    for arg in unsafe { args.until(layout.arg_bytes, |arg| arg.name.is_null()) } {
         converted.push(Arg {
             name: arg.name.leak(),
             kind: *ARG_KINDS.get(usize::try_from(arg.kind).ok()?)?,
@@ -188,7 +196,8 @@ fn convert_args(args: &Array<RawArg>, layout: &Layout) -> Option<&'static [Arg]>
             multiple: arg.flags & ARG_MULTIPLE != 0,
             multiple_token: arg.flags & ARG_MULTIPLE_TOKEN != 0,
             key_spec: arg.key_spec.try_into().unwrap_or(0),
-            args: convert_args(&arg.args, layout)?,
+            // SAFETY: nested arguments have the same layout.
+            args: unsafe { convert_args(&arg.args, layout) }?,
         });
     }
     Some(converted.leak())

@@ -171,21 +171,29 @@ extern "C" fn monotonic_microseconds() -> u64 {
     START.elapsed().as_micros() as u64
 }
 
-extern "C" fn random_bytes(out: *mut u8, len: usize) {
-    write_random(out, len, |byte| byte);
+/// # Safety
+/// `out` is valid for writing `len` bytes.
+unsafe extern "C" fn random_bytes(out: *mut u8, len: usize) {
+    // SAFETY: guaranteed by the caller.
+    unsafe { write_random(out, len, |byte| byte) };
 }
 
-extern "C" fn random_hex(out: *mut u8, len: usize) {
-    write_random(out, len, |byte| b"0123456789abcdef"[usize::from(byte % 16)]);
+/// # Safety
+/// `out` is valid for writing `len` bytes.
+unsafe extern "C" fn random_hex(out: *mut u8, len: usize) {
+    // SAFETY: guaranteed by the caller.
+    unsafe { write_random(out, len, |byte| b"0123456789abcdef"[usize::from(byte % 16)]) };
 }
 
-fn write_random(out: *mut u8, len: usize, encode: fn(u8) -> u8) {
+/// # Safety
+/// `out` is valid for writing `len` bytes.
+unsafe fn write_random(out: *mut u8, len: usize, encode: fn(u8) -> u8) {
     mark_nondeterministic();
     let mut bytes = vec![0; len];
     slotward_system::fill_random(&mut bytes)
         .expect("the system has provided random bytes at startup");
     for (index, byte) in bytes.into_iter().enumerate() {
-        // SAFETY: the module's buffer has `len` bytes.
+        // SAFETY: `index` is below `len`.
         unsafe { out.add(index).write(encode(byte)) };
     }
 }

@@ -27,13 +27,15 @@ functions! {
 const NAME_LEN: usize = 9;
 const VERSION_MAX: c_int = 1023;
 
-extern "C" fn create(
+/// # Safety
+/// `methods` is null, or points to a structure of the version in its first field.
+unsafe extern "C" fn create(
     _: Context,
     name: Text,
     version: c_int,
     methods: *const TypeMethods,
 ) -> Option<&'static DataType> {
-    // SAFETY: the module passes the structure of its header.
+    // SAFETY: guaranteed by the caller.
     let methods = unsafe { TypeMethods::read(methods) }?;
     let name = name.leak();
     if let Some(callback) = methods.unsupported_callback() {
@@ -100,21 +102,26 @@ extern "C" fn get_value(key: KeyHandle) -> *mut c_void {
     with_object(key, Object::pointer).unwrap_or_default()
 }
 
-extern "C" fn set_value(
+/// # Safety
+/// `pointer` is a value of this type, which the module gives up.
+unsafe extern "C" fn set_value(
     key: KeyHandle,
     data_type: &'static DataType,
     pointer: *mut c_void,
 ) -> c_int {
     let Some(name) = key.name().filter(|_| key.is_writable()) else { return ERR };
     key.write_back();
-    let value = data_type.adopt(pointer);
+    // SAFETY: guaranteed by the caller.
+    let value = unsafe { data_type.adopt(pointer) };
     // If this is refused, the command fails, and the value is freed when it ends.
     let _stored = request(|host| host.set_value(name.bytes(), value.clone()));
     with_state(|state| state.values.push(value));
     OK
 }
 
-extern "C" fn replace_value(
+/// # Safety
+/// `new` is a value of this type, which the module gives up if the call succeeds.
+unsafe extern "C" fn replace_value(
     key: KeyHandle,
     data_type: &DataType,
     new: *mut c_void,

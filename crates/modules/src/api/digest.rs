@@ -24,8 +24,11 @@ impl Sequences {
     }
 }
 
-extern "C" fn add_buffer(sequences: &mut Sequences, bytes: Array<u8>, len: usize) {
-    sequences.add(bytes.items(len));
+/// # Safety
+/// `bytes` is null or has `len` bytes.
+unsafe extern "C" fn add_buffer(sequences: &mut Sequences, bytes: Array<u8>, len: usize) {
+    // SAFETY: guaranteed by the caller.
+    sequences.add(unsafe { bytes.items(len) });
 }
 
 extern "C" fn add_number(sequences: &mut Sequences, number: i64) {

@@ -1,7 +1,8 @@
 //! The pointers that modules pass to API functions.
 //!
 //! Only modules create these values. The ABI requires that each is null, or valid until the
-//! function returns, and the safety of the methods rests on that.
+//! function returns, and the safe methods rest on that. A method that also needs a length or a
+//! type from its caller is unsafe.
 
 use std::borrow::Cow;
 use std::ffi::{CStr, c_char, c_int, c_void};
@@ -58,19 +59,26 @@ impl<T> Array<T> {
         self.0.is_null()
     }
 
-    /// `len` is the length that the module has passed with the array.
-    pub(super) fn items(&self, len: usize) -> &[T] {
-        // SAFETY: see the module's documentation.
+    /// The items. Null reads as empty.
+    ///
+    /// # Safety
+    /// The array is null or has at least `len` items.
+    pub(super) unsafe fn items(&self, len: usize) -> &[T] {
+        // SAFETY: guaranteed by the caller.
         if self.is_null() { &[] } else { unsafe { std::slice::from_raw_parts(self.0, len) } }
     }
 
     /// The items before the terminating one. `stride` is their size in the module's header.
-    pub(super) fn until(
+    ///
+    /// # Safety
+    /// The array is null, or has an item every `stride` bytes for as far as the iterator is
+    /// advanced. It stops at the first item that `is_end` accepts.
+    pub(super) unsafe fn until(
         &self,
         stride: usize,
         is_end: impl Fn(&T) -> bool,
     ) -> impl Iterator<Item = &T> {
-        // SAFETY: see the module's documentation. Nothing after the terminator is read.
+        // SAFETY: guaranteed by the caller. Nothing after the terminator is read.
         let items = (0..)
             .map_while(move |index| unsafe { self.0.wrapping_byte_add(index * stride).as_ref() });
         items.take_while(move |item| !is_end(item))
@@ -101,33 +109,51 @@ impl<T> Out<T> {
 pub(crate) struct VaList(*mut c_void);
 
 unsafe extern "C" {
-    safe fn slotward_next_pointer(args: VaList) -> *mut c_void;
-    safe fn slotward_next_size(args: VaList) -> usize;
-    safe fn slotward_next_integer(args: VaList) -> i64;
+    fn slotward_next_pointer(args: VaList) -> *mut c_void;
+    fn slotward_next_size(args: VaList) -> usize;
+    fn slotward_next_integer(args: VaList) -> i64;
 }
 
 impl VaList {
-    pub(super) fn integer(self) -> i64 {
-        slotward_next_integer(self)
+    /// # Safety
+    /// The next argument is a `long long`.
+    pub(super) unsafe fn integer(self) -> i64 {
+        // SAFETY: guaranteed by the caller.
+        unsafe { slotward_next_integer(self) }
     }
 
-    pub(super) fn size(self) -> usize {
-        slotward_next_size(self)
+    /// # Safety
+    /// The next argument is a `size_t`.
+    pub(super) unsafe fn size(self) -> usize {
+        // SAFETY: guaranteed by the caller.
+        unsafe { slotward_next_size(self) }
     }
 
-    pub(super) fn text(self) -> Text {
-        Text(slotward_next_pointer(self).cast())
+    /// # Safety
+    /// The next argument is null or a C string.
+    pub(super) unsafe fn text(self) -> Text {
+        // SAFETY: guaranteed by the caller.
+        Text(unsafe { slotward_next_pointer(self) }.cast())
     }
 
-    pub(super) fn string(self) -> StringRef {
-        StringRef(slotward_next_pointer(self).cast())
+    /// # Safety
+    /// The next argument is a pointer to a module string.
+    pub(super) unsafe fn string(self) -> StringRef {
+        // SAFETY: guaranteed by the caller.
+        StringRef(unsafe { slotward_next_pointer(self) }.cast())
     }
 
-    pub(super) fn array<T>(self) -> Array<T> {
-        Array(slotward_next_pointer(self).cast())
+    /// # Safety
+    /// The next argument is null or an array of `T`.
+    pub(super) unsafe fn array<T>(self) -> Array<T> {
+        // SAFETY: guaranteed by the caller.
+        Array(unsafe { slotward_next_pointer(self) }.cast())
     }
 
-    pub(super) fn out<T>(self) -> Out<T> {
-        Out(slotward_next_pointer(self).cast())
+    /// # Safety
+    /// The next argument is null or a pointer to a writable `T`.
+    pub(super) unsafe fn out<T>(self) -> Out<T> {
+        // SAFETY: guaranteed by the caller.
+        Out(unsafe { slotward_next_pointer(self) }.cast())
     }
 }

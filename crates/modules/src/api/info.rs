@@ -124,8 +124,11 @@ extern "C" fn get_server_info(context: Context, section: Text) -> *mut ServerInf
     memory::boxed(context, fields.collect())
 }
 
-extern "C" fn free_server_info(_: Context, info: *mut ServerInfo) {
-    memory::free_boxed(info);
+/// # Safety
+/// `info` is null, or a result of `get_server_info` that has not been freed.
+unsafe extern "C" fn free_server_info(_: Context, info: *mut ServerInfo) {
+    // SAFETY: guaranteed by the caller; `get_server_info` uses `boxed`.
+    unsafe { memory::free_boxed(info) };
 }
 
 extern "C" fn get_string(context: Context, info: &ServerInfo, name: Text) -> StringRef {

@@ -87,9 +87,12 @@ extern "C" fn save_string(io: &mut Io, string: StringRef) {
     io.parts.push(Part::String(string.bytes()));
 }
 
+/// # Safety
+/// `bytes` is null or has `len` bytes.
 #[unsafe(no_mangle)]
-extern "C" fn slotward_save_buffer(io: &mut Io, bytes: Array<u8>, len: usize) {
-    io.parts.push(Part::String(bytes.items(len)));
+unsafe extern "C" fn slotward_save_buffer(io: &mut Io, bytes: Array<u8>, len: usize) {
+    // SAFETY: guaranteed by the caller.
+    io.parts.push(Part::String(unsafe { bytes.items(len) }));
 }
 
 extern "C" fn load_number(io: &mut Io) -> u64 {

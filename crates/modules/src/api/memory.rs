@@ -43,7 +43,8 @@ pub(crate) fn measure<R>(work: impl FnOnce() -> R) -> (R, isize) {
     (result, ALLOCATED_BYTES.replace(outer))
 }
 
-type Release = fn(*mut c_void);
+/// Gives up one reference to an object, which must be live.
+type Release = unsafe fn(*mut c_void);
 
 /// The references that a callback's end releases.
 #[derive(Default)]
@@ -56,13 +57,18 @@ pub(crate) struct Temporaries {
 impl Drop for Temporaries {
     fn drop(&mut self) {
         for (object, (count, release)) in &self.references {
-            (0..*count).for_each(|_| release(*object));
+            // SAFETY: each counted reference is owned by this map, and is released only here.
+            (0..*count).for_each(|_| unsafe { release(*object) });
         }
     }
 }
 
 /// Releases a reference at the callback's end, if the context has automatic memory.
-pub(super) fn track(context: Context, object: *mut c_void, release: Release) {
+///
+/// # Safety
+/// The caller hands over a reference that `release` can give up. Whoever releases it earlier calls
+/// [`untrack`].
+pub(super) unsafe fn track(context: Context, object: *mut c_void, release: Release) {
     with_state(|state| {
         if context == Context::CURRENT && state.temporaries.is_automatic {
             state.temporaries.references.entry(object).or_insert((0, release)).0 += 1;
@@ -86,14 +92,16 @@ pub(super) fn untrack(object: *mut c_void) -> bool {
 pub(super) fn boxed<T>(context: Context, object: T) -> *mut T {
     let object = Box::into_raw(Box::new(object));
     // SAFETY: the pointer is from a box, and is untracked if the module frees it.
-    track(context, object.cast(), |object| drop(unsafe { Box::from_raw(object.cast::<T>()) }));
+    unsafe { track(context, object.cast(), |object| drop(Box::from_raw(object.cast::<T>()))) };
     object
 }
 
-pub(super) fn free_boxed<T>(object: *mut T) {
+/// # Safety
+/// `object` is null, or a result of [`boxed`] that has not been freed. It is not used again.
+pub(super) unsafe fn free_boxed<T>(object: *mut T) {
     if !object.is_null() {
         untrack(object.cast());
-        // SAFETY: the module got the pointer from `boxed`, and frees it once.
+        // SAFETY: guaranteed by the caller. The callback's end no longer frees it.
         drop(unsafe { Box::from_raw(object) });
     }
 }
@@ -113,31 +121,42 @@ fn require(block: *mut c_void, bytes: usize) -> *mut c_void {
     block
 }
 
-extern "C" fn block_size(block: *mut c_void) -> usize {
-    // SAFETY: the module passes null or one of its blocks.
+/// # Safety
+/// `block` is null or a live block of this allocator.
+unsafe extern "C" fn block_size(block: *mut c_void) -> usize {
+    // SAFETY: guaranteed by the caller.
     unsafe { c_heap::size_of(block) }
 }
 
-extern "C" fn try_resize(block: *mut c_void, bytes: usize) -> *mut c_void {
-    let old_bytes = block_size(block);
-    // SAFETY: the module passes null or one of its blocks.
+/// # Safety
+/// `block` is null or a live block of this allocator. It is not used again if it has moved.
+unsafe extern "C" fn try_resize(block: *mut c_void, bytes: usize) -> *mut c_void {
+    // SAFETY: guaranteed by the caller.
+    let old_bytes = unsafe { block_size(block) };
+    // SAFETY: guaranteed by the caller.
     let resized = unsafe { c_heap::resize(block, bytes) };
     if !resized.is_null() {
-        count(old_bytes, block_size(resized));
+        // SAFETY: the allocator has just returned the block.
+        count(old_bytes, unsafe { block_size(resized) });
     }
     resized
 }
 
-extern "C" fn resize(block: *mut c_void, bytes: usize) -> *mut c_void {
+/// # Safety
+/// `block` is null or a live block of this allocator. It is not used again if it has moved.
+unsafe extern "C" fn resize(block: *mut c_void, bytes: usize) -> *mut c_void {
     if bytes == 0 && !block.is_null() {
-        free(block);
+        // SAFETY: guaranteed by the caller.
+        unsafe { free(block) };
         return ptr::null_mut();
     }
-    require(try_resize(block, bytes), bytes)
+    // SAFETY: guaranteed by the caller.
+    require(unsafe { try_resize(block, bytes) }, bytes)
 }
 
 extern "C" fn try_allocate(bytes: usize) -> *mut c_void {
-    try_resize(ptr::null_mut(), bytes)
+    // SAFETY: null stands for a new block.
+    unsafe { try_resize(ptr::null_mut(), bytes) }
 }
 
 extern "C" fn allocate(bytes: usize) -> *mut c_void {
@@ -146,7 +165,8 @@ extern "C" fn allocate(bytes: usize) -> *mut c_void {
 
 extern "C" fn try_allocate_zeroed(items: usize, item_bytes: usize) -> *mut c_void {
     let block = c_heap::allocate_zeroed(items.saturating_mul(item_bytes));
-    count(0, block_size(block));
+    // SAFETY: the allocator has just returned the block, or null.
+    count(0, unsafe { block_size(block) });
     block
 }
 
@@ -154,9 +174,12 @@ extern "C" fn allocate_zeroed(items: usize, item_bytes: usize) -> *mut c_void {
     require(try_allocate_zeroed(items, item_bytes), items.saturating_mul(item_bytes))
 }
 
-extern "C" fn free(block: *mut c_void) {
-    count(block_size(block), 0);
-    // SAFETY: the module passes null or one of its blocks, and frees it once.
+/// # Safety
+/// `block` is null or a live block of this allocator. It is not used again.
+unsafe extern "C" fn free(block: *mut c_void) {
+    // SAFETY: guaranteed by the caller.
+    count(unsafe { block_size(block) }, 0);
+    // SAFETY: guaranteed by the caller.
     unsafe { c_heap::free(block) };
 }
 
@@ -174,6 +197,8 @@ extern "C" fn duplicate_text(text: Text) -> *mut c_void {
 
 extern "C" fn allocate_temporary(_: Context, bytes: usize) -> *mut c_void {
     let block = allocate(bytes);
-    with_state(|state| state.temporaries.references.insert(block, (1, |block| free(block))));
+    // SAFETY: the ABI forbids a module to free a pool block, so only the callback's end does.
+    let release: Release = |block| unsafe { free(block) };
+    with_state(|state| state.temporaries.references.insert(block, (1, release)));
     block
 }

@@ -157,13 +157,27 @@ extern "C" fn double(_: Context, number: f64) -> c_int {
     write(|out| out.double(number))
 }
 
-extern "C" fn big_number(context: Context, digits: Array<u8>, len: usize) -> c_int {
-    if is_resp2() { buffer(context, digits, len) } else { write_line(b'(', digits.items(len)) }
+/// # Safety
+/// `digits` is null or has `len` bytes.
+unsafe extern "C" fn big_number(context: Context, digits: Array<u8>, len: usize) -> c_int {
+    // SAFETY: guaranteed by the caller.
+    unsafe {
+        if is_resp2() { buffer(context, digits, len) } else { write_line(b'(', digits.items(len)) }
+    }
 }
 
+/// # Safety
+/// `digits` is null or has `len` bytes.
 #[unsafe(no_mangle)]
-extern "C" fn slotward_reply_decimal(context: Context, digits: Array<u8>, len: usize) -> c_int {
-    if is_resp2() { buffer(context, digits, len) } else { write_line(b',', digits.items(len)) }
+unsafe extern "C" fn slotward_reply_decimal(
+    context: Context,
+    digits: Array<u8>,
+    len: usize,
+) -> c_int {
+    // SAFETY: guaranteed by the caller.
+    unsafe {
+        if is_resp2() { buffer(context, digits, len) } else { write_line(b',', digits.items(len)) }
+    }
 }
 
 extern "C" fn boolean(_: Context, value: c_int) -> c_int {
@@ -186,8 +200,11 @@ extern "C" fn string(_: Context, string: StringRef) -> c_int {
     write(|out| out.bulk(string.bytes()))
 }
 
-extern "C" fn buffer(_: Context, bytes: Array<u8>, len: usize) -> c_int {
-    write(|out| out.bulk(bytes.items(len)))
+/// # Safety
+/// `bytes` is null or has `len` bytes.
+unsafe extern "C" fn buffer(_: Context, bytes: Array<u8>, len: usize) -> c_int {
+    // SAFETY: guaranteed by the caller.
+    write(|out| out.bulk(unsafe { bytes.items(len) }))
 }
 
 extern "C" fn c_string(_: Context, text: Text) -> c_int {
@@ -198,15 +215,23 @@ extern "C" fn empty_string(_: Context) -> c_int {
     write(|out| out.bulk(b""))
 }
 
-extern "C" fn verbatim_text(_: Context, text: Array<u8>, len: usize) -> c_int {
-    write(|out| out.verbatim("txt", text.items(len)))
+/// # Safety
+/// `text` is null or has `len` bytes.
+unsafe extern "C" fn verbatim_text(_: Context, text: Array<u8>, len: usize) -> c_int {
+    // SAFETY: guaranteed by the caller.
+    write(|out| out.verbatim("txt", unsafe { text.items(len) }))
 }
 
 /// The format has up to three letters. With three, it need not be terminated.
-extern "C" fn verbatim(_: Context, text: Array<u8>, len: usize, format: Array<u8>) -> c_int {
-    let letters = format.until(1, |byte| !byte.is_ascii_graphic()).take(3);
+///
+/// # Safety
+/// `text` is null or has `len` bytes. `format` is null, terminated, or has three letters.
+unsafe extern "C" fn verbatim(_: Context, text: Array<u8>, len: usize, format: Array<u8>) -> c_int {
+    // SAFETY: reading stops at the terminator or after three letters.
+    let letters = unsafe { format.until(1, |byte| !byte.is_ascii_graphic()) }.take(3);
     let format = String::from_iter(letters.map(|byte| char::from(*byte)));
-    write(|out| out.verbatim(&format!("{format:3}"), text.items(len)))
+    // SAFETY: guaranteed by the caller.
+    write(|out| out.verbatim(&format!("{format:3}"), unsafe { text.items(len) }))
 }
 
 extern "C" fn call_reply(_: Context, reply: Option<&CallReply>) -> c_int {

@@ -93,7 +93,9 @@ extern "C" fn register_text(
     add(name, default.bytes().to_vec(), flags, Accessors::Text(get, set), applier, data)
 }
 
-extern "C" fn register_choice(
+/// # Safety
+/// `names` and `values` are each null or have `count` items.
+unsafe extern "C" fn register_choice(
     _: Context,
     name: Text,
     default: c_int,
@@ -107,8 +109,10 @@ extern "C" fn register_choice(
     data: PrivateData,
 ) -> c_int {
     let count = count.try_into().unwrap_or(0);
-    let names = names.items(count).iter().map(|name| name.lossy().into_owned());
-    let choices = Vec::from_iter(names.zip(values.items(count).iter().copied()));
+    // SAFETY: guaranteed by the caller.
+    let names = unsafe { names.items(count) }.iter().map(|name| name.lossy().into_owned());
+    // SAFETY: guaranteed by the caller.
+    let choices = Vec::from_iter(names.zip(unsafe { values.items(count) }.iter().copied()));
     add(
         name,
         format_choice(&choices, default),

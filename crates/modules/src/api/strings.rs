@@ -57,7 +57,8 @@ impl StringRef {
             ModuleString { references: AtomicUsize::new(1), terminated: [bytes, b"\0"].concat() };
         let string = StringRef(Box::into_raw(Box::new(string)));
         memory::count(0, memory_of(string));
-        string.tracked(context)
+        // SAFETY: the new string has one reference.
+        unsafe { string.tracked(context) }
     }
 
     fn get(&self) -> Option<&ModuleString> {
@@ -70,8 +71,13 @@ impl StringRef {
         &terminated[..terminated.len() - 1]
     }
 
-    fn tracked(self, context: Context) -> StringRef {
-        memory::track(context, self.0.cast(), |string| StringRef(string.cast()).release());
+    /// # Safety
+    /// The caller owns a reference, and passes it on with the result.
+    unsafe fn tracked(self, context: Context) -> StringRef {
+        // SAFETY: guaranteed by the caller. `slotward_free_string` untracks what it releases.
+        unsafe {
+            memory::track(context, self.0.cast(), |string| StringRef(string.cast()).release())
+        };
         self
     }
 
@@ -81,7 +87,9 @@ impl StringRef {
         }
     }
 
-    fn release(self) {
+    /// # Safety
+    /// The string is null, or the caller owns a reference and gives it up.
+    unsafe fn release(self) {
         if self.get().is_some_and(|string| string.references.fetch_sub(1, Ordering::AcqRel) == 1) {
             memory::count(memory_of(self), 0);
             // SAFETY: the pointer is from a box, and this was its last reference.
@@ -117,7 +125,8 @@ impl OwnedString {
 
 impl Drop for OwnedString {
     fn drop(&mut self) {
-        self.0.release();
+        // SAFETY: this value owns a reference.
+        unsafe { self.0.release() };
     }
 }
 
@@ -140,12 +149,19 @@ impl Arguments {
     }
 }
 
+/// # Safety
+/// `bytes` is null or has `len` bytes.
 #[unsafe(no_mangle)]
-extern "C" fn slotward_create_string(context: Context, bytes: Array<u8>, len: usize) -> StringRef {
+unsafe extern "C" fn slotward_create_string(
+    context: Context,
+    bytes: Array<u8>,
+    len: usize,
+) -> StringRef {
     if bytes.is_null() {
         return StringRef::new(context, &vec![0; len]);
     }
-    StringRef::new(context, bytes.items(len))
+    // SAFETY: guaranteed by the caller.
+    StringRef::new(context, unsafe { bytes.items(len) })
 }
 
 extern "C" fn from_string(context: Context, string: StringRef) -> StringRef {
@@ -164,12 +180,15 @@ extern "C" fn from_double(context: Context, number: f64) -> StringRef {
     StringRef::new(context, format_double(number).as_bytes())
 }
 
+/// # Safety
+/// The string is null, or the caller owns a reference and gives it up.
 #[unsafe(no_mangle)]
-pub(crate) extern "C" fn slotward_free_string(context: Context, string: StringRef) {
+pub(crate) unsafe extern "C" fn slotward_free_string(context: Context, string: StringRef) {
     if context == Context::CURRENT {
         memory::untrack(string.0.cast());
     }
-    string.release();
+    // SAFETY: guaranteed by the caller.
+    unsafe { string.release() };
 }
 
 /// Takes over the automatic reference, if there is one.
@@ -181,7 +200,8 @@ extern "C" fn retain(context: Context, string: StringRef) {
 
 extern "C" fn hold(context: Context, string: StringRef) -> StringRef {
     string.add_reference();
-    string.tracked(context)
+    // SAFETY: the reference was added above.
+    unsafe { string.tracked(context) }
 }
 
 extern "C" fn trim(string: StringRef) {
@@ -214,9 +234,12 @@ extern "C" fn compare(left: StringRef, right: StringRef) -> c_int {
     left.bytes().cmp(right.bytes()) as c_int
 }
 
-extern "C" fn append(_: Context, string: StringRef, bytes: Array<u8>, len: usize) -> c_int {
+/// # Safety
+/// `bytes` is null or has `len` bytes.
+unsafe extern "C" fn append(_: Context, string: StringRef, bytes: Array<u8>, len: usize) -> c_int {
     // The bytes may be part of the string itself.
-    let tail = [bytes.items(len), b"\0"].concat();
+    // SAFETY: guaranteed by the caller.
+    let tail = [unsafe { bytes.items(len) }, b"\0"].concat();
     string.edit(|terminated| {
         terminated.pop();
         terminated.extend_from_slice(&tail);
