@@ -46,6 +46,9 @@ def errors(run, _reference):
     forbidden = collections.defaultdict(list)
     for error in run.errors:
         phase = "before" if error.at < start else "after" if error.idle_since > end else "during"
+        # An evicted stream takes its groups along. The check for memory reports the cause.
+        if error.code == "NOGROUP" and _has_evicted_too_early(run):
+            continue
         if phase != "during" or error.code not in run.guarantee.errors:
             forbidden[error.code, phase].append(error)
     for (code, phase), found in forbidden.items():
@@ -142,7 +145,8 @@ def steady_state(run, _reference):
         seconds = sum(end.since(start, "cpu"))
         return seconds / max(end.steps - start.steps, 1), seconds / (end.at - start.at)
 
-    if "end" in run.readings:
+    # After an early eviction, the application may spend its steps on errors.
+    if "end" in run.readings and not _has_evicted_too_early(run):
         (early, early_cores), (late, late_cores) = cost("start", "before the event"), cost("after the event", "end")
         if late > COST_GROWTH * early and late_cores > early_cores + CORE_MARGIN:
             yield f"a step takes {late * 1e6:.0f} µs of CPU time at the end, and {early * 1e6:.0f} µs at the start"
