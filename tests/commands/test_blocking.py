@@ -599,3 +599,12 @@ def test_who_waits_for_more_elements_lets_others_pass(node):
     any_number = waiter(node, "BLMOVEM", "{k}", "{k}2", "LEFT", "LEFT", "0", "COUNT", "2", "OBO")
     node.call("RPUSH", "{k}", "e")
     assert any_number.read() == [b"e"]
+
+
+def test_no_element_is_popped_during_a_pause(node):
+    waiter, client = Waiter(node, "BLPOP", "jobs", 0), Connection(node.port)
+    for command in ["MULTI"], ["RPUSH", "jobs", "a"], ["CLIENT", "PAUSE", 60_000, "WRITE"], ["EXEC"]:
+        client.call(*command)
+    length = client.call("LLEN", "jobs")
+    client.call("CLIENT", "UNPAUSE")
+    assert length == 1 and waiter.read() == [b"jobs", b"a"]

@@ -220,6 +220,13 @@ def test_a_region_rounds_its_own_increments_like_one_server(regions):
         eventually(lambda: float(west.check("ZSCORE", "rounded", "m") or 0) == score, "the same score")
 
 
+def test_a_transaction_may_queue_a_script_that_declares_writes(regions):
+    east, west = clients(regions)
+    script = "#!lua\nreturn redis.call('INCR', KEYS[1])"
+    assert east.pipeline([["MULTI"], ["EVAL", script, 1, "queued"], ["EXEC"]])[-1] == [1]
+    eventually(lambda: west.check("GET", "queued") == b"1", "the write to be replicated")
+
+
 def random_command(rng):
     """A write to a list, a document, a stream or fields with TTLs."""
     def value(depth=2):

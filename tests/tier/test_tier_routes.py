@@ -10,7 +10,7 @@ from support import harness, tier
 from support.command_table import Client
 from support.harness import HOST, eventually, run_binary
 from support.regions import two_regions, wait_equal
-from support.shards import pair
+from support.shards import open_slot, pair
 from support.tier import MIB, digest, tier_info, tiered, wait_same
 
 MEMORY_MIB = int(os.environ.get("TIER_MEMORY_MIB", 20))
@@ -98,6 +98,27 @@ def test_slot_move_and_failover(folder):
     finally:
         cluster.kill()
         harness.assert_no_panic(cluster.nodes)
+
+
+def test_asking_outlasts_the_wait_for_an_offloaded_value(folder):
+    cluster = harness.Cluster(folder, masters=2, options=tier.OFFLOAD_ALL)
+    try:
+        cluster.start()
+        tool("cluster", "create", "--masters", 2, *(node.address for node in cluster.nodes))
+        cluster.wait_healthy()
+        target = cluster.master_of("{a}")
+        open_slot(cluster.master_of("{b}"), target)
+        client, value = Client(target), tier.value(1)
+        for read, expected in ([["GET", "{b}1"]], value), ([["MULTI"], ["GET", "{b}1"], ["EXEC"]], [value]):
+            client.pipeline([["ASKING"], ["SET", "{b}1", value]])
+            # Later writes push the value out of the tier's buffers.
+            assert tier.write(client, range(1000), prefix=b"{a}") == []
+            eventually(lambda: not tier_info(target)["queued_bytes"], "the writes")
+            waits = tier_info(target)["load_waits"]
+            assert client.pipeline([["ASKING"], *read])[-1] == expected
+            assert tier_info(target)["load_waits"] > waits
+    finally:
+        cluster.kill()
 
 
 def test_a_region_follows_but_cannot_be_active(folder):

@@ -176,7 +176,7 @@ impl ExecutionContext<'_> {
             });
         };
         let (context, recipient) = match origin {
-            Origin::Queued => (Context::Multi, Recipient::Exec),
+            Origin::InTransaction => (Context::Multi, Recipient::Exec),
             Origin::Script(_) => (Context::Script, Recipient::Script),
             Origin::Module(..) => (Context::Module, Recipient::Client),
             _ if self.conn.transaction.is_some() => (Context::Multi, Recipient::Client),

@@ -5,6 +5,7 @@ use slotward_keyspace::{Db, ExpiryPolicy, Locked};
 use slotward_replication::attachment_command;
 use slotward_resp::{Args, OwnedArgs};
 
+use crate::execution::call::Exec;
 use crate::execution::context::ExecutionContext;
 use crate::execution::pipeline::{Check, Origin, Request, Stop};
 
@@ -27,6 +28,10 @@ impl ExecutionContext<'_> {
     fn check_merge_rule(&self, origin: Origin<'_>, request: &Request<'_>) -> Result<(), CmdError> {
         if let Origin::Module(module, _) | Origin::ModuleKey(module) = origin {
             return Err(unmergeable_error(&module.name.to_uppercase()));
+        }
+        // A script counts as a write by its declared flags, but each of its calls is checked instead.
+        if matches!(request.info.exec, Exec::Script(_)) {
+            return Ok(());
         }
         let registry = self.node.commands.registry();
         let name = || registry.full_name(request.id).replace('|', " ").to_uppercase();

@@ -380,11 +380,11 @@ impl ExecutionContext<'_> {
             self.conn.pending_effects.is_none(),
             "blocked clients are served only after a transaction ends"
         );
-        // While a master refuses writes, the keys stay ready for later.
+        // While a master refuses or pauses writes, the keys stay ready for later.
         let mode = self.node.regions.gate().mode();
         if self.admission.role.is_master()
             && mode != Mode::Follower
-            && (mode == Mode::Paused || self.admission.refuses_writes())
+            && (self.node.pause.blocks(true) || self.admission.refuses_writes())
         {
             return Ok(());
         }

@@ -124,11 +124,15 @@ impl ExecutionContext<'_> {
     /// Runs a node command if it can reply at once. A module's command always takes the async path.
     #[inline(never)]
     fn run_other_command(&mut self, request: &Request<'_>) -> Result<Flow, Stop> {
+        let was_asking = self.conn.asking;
         let admitted = self.admit(Origin::Client, request)?;
         let Exec::Node(handler) = request.info.exec else {
             return Ok(Flow::Wait(Wait::Module));
         };
-        let ready = self.check_locked(admitted, &mut Locked::new())?;
+        // Routing has used up `ASKING`, but runs again if the command is stopped here.
+        let ready = self.check_locked(admitted, &mut Locked::new()).inspect_err(|stop| {
+            self.conn.asking |= was_asking && !matches!(stop, Stop::Reject(..));
+        })?;
         let may_wait = !matches!(handler, Handler::Immediate(_));
         if request.flags.accesses_data() || (may_wait && !request.flags.contains(Flags::STALE)) {
             self.conn.pin_role(self.admission.role);

@@ -25,7 +25,9 @@ impl ExecutionContext<'_> {
     pub(crate) fn reject_or_wait(&mut self, id: CommandId, stop: Stop) -> Flow {
         match stop {
             // These may concern the queued commands, which must not stay queued.
-            Stop::Reject(Check::Busy | Check::Values, text) => self.reject_or_abort(id, &text),
+            Stop::Reject(Check::Busy | Check::ValuesInMemory, text) => {
+                self.reject_or_abort(id, &text)
+            }
             Stop::Reject(_, text) => self.reject(id, &text),
             Stop::Wait(wait) => Flow::Wait(wait),
             Stop::Readmit => Flow::Outdated,

@@ -174,7 +174,7 @@ async fn exec_queued(
         let admitted = {
             // Eviction locks slots, which is allowed only inside the barrier.
             let _barrier_guard = batch.admission.limits_memory.then(|| worker.participant.enter());
-            batch.context().admit(Origin::Exec, &request)
+            batch.context().admit(Origin::TransactionUnlocked, &request)
         };
         let attempt = match admitted {
             Ok(admitted) => {
@@ -218,7 +218,7 @@ fn stop_transaction(batch: &mut Batch<'_>, stop: Stop) -> Attempt {
     match check {
         _ if is_answered => {}
         // Cluster clients follow a redirect only in its plain form.
-        Check::Routing => reply_error(batch, &text),
+        Check::RoutingLocked => reply_error(batch, &text),
         _ => reply_error(batch, &execabort_error(&text)),
     }
     Attempt::Done
@@ -447,7 +447,7 @@ fn check<'p>(
 ) -> Result<Ready<'p>, Attempt> {
     let mut context = batch.context();
     let verdict = context
-        .admit(Origin::Transaction(plan.transaction), plan.request)
+        .admit(Origin::TransactionLocked(plan.transaction), plan.request)
         .and_then(|admitted| context.check_locked(admitted, locked));
     match verdict {
         // Looking at the watched keys may expire them, which needs a current admission.
@@ -520,7 +520,7 @@ impl ExecutionContext<'_> {
         {
             request.flags = script::flags_of(self.node, invocation, request.argv, request.flags);
         }
-        self.admit(Origin::Enqueue, &request)?;
+        self.admit(Origin::Queueing, &request)?;
         Ok(self.queue_command(request.id, request.argv))
     }
 
@@ -541,7 +541,7 @@ impl ExecutionContext<'_> {
 
     /// Admits a command of the running transaction. If that fails, its error is in the reply.
     fn admit_queued<'r>(&mut self, request: &'r Request<'r>) -> Option<Admitted<'r>> {
-        self.admit(Origin::Queued, request)
+        self.admit(Origin::InTransaction, request)
             .map_err(|stop| self.reject_queued(request.id, stop))
             .ok()
     }

@@ -80,7 +80,7 @@ impl ExecutionContext<'_> {
         if origin.runs(Check::Barrier) {
             self.check_barrier(request)?;
         }
-        if origin.runs(Check::Redirect) {
+        if origin.runs(Check::RoutingUnlocked) {
             self.check_redirect(origin, request)?;
         }
         if origin.runs(Check::FreeMemory) {
@@ -124,7 +124,7 @@ impl ExecutionContext<'_> {
     fn check_nesting(&self, origin: Origin<'_>, request: &Request<'_>) -> Result<(), Stop> {
         let reject = |text: &'static str| Err(Stop::Reject(Check::Nesting, text.into()));
         let flags = request.info.flags;
-        if matches!(origin, Origin::Enqueue) {
+        if matches!(origin, Origin::Queueing) {
             if flags.contains(Flags::NO_MULTI) {
                 return reject("ERR Command not allowed inside a transaction");
             }
@@ -140,7 +140,10 @@ impl ExecutionContext<'_> {
                 return reject("ERR Can not execute the command on a stale replica");
             }
         }
+        // A dry run must not end the module's command.
+        let is_dry_run = matches!(origin, Origin::Module(_, options) if options.is_dry_run);
         if self.conn.proxy.is_some()
+            && !is_dry_run
             && let Some(error) = self.proxy_error_in_script(request.id)
         {
             return Err(Stop::Reject(Check::Nesting, error.into()));
@@ -192,11 +195,11 @@ impl ExecutionContext<'_> {
     fn check_redirect(&mut self, origin: Origin<'_>, request: &Request<'_>) -> Result<(), Stop> {
         let Request { id, argv, slots, info, .. } = *request;
         let routed = match origin {
-            Origin::Enqueue => self.route_queued(id, argv, info.flags, slots),
+            Origin::Queueing => self.route_queued(id, argv, info.flags, slots),
             _ if request.is_node_command(origin) => self.route_node_command(slots, info.flags),
             _ => return Ok(()),
         };
-        routed.map_err(|error| Stop::reject(Check::Redirect, error))
+        routed.map_err(|error| Stop::reject(Check::RoutingUnlocked, error))
     }
 
     #[inline(always)]
@@ -235,10 +238,12 @@ impl ExecutionContext<'_> {
                     return None;
                 }
             }
-            // The reply carries its role, and is dropped if that has ended.
+            // The reply is dropped if the node's role changes before it is sent.
             Origin::Unblocked if !request.writes() => return None,
-            Origin::Enqueue if !is_checked_when_queued(request) => return None,
-            Origin::Transaction(_) if !flags.accesses_data() => {
+            // Only what refuses all writes counts, because only then does its key stay ready.
+            Origin::Unblocked => return admission.refusal(Flags::WRITE),
+            Origin::Queueing if !is_checked_when_queued(request) => return None,
+            Origin::TransactionLocked(_) if !flags.accesses_data() => {
                 return admission.stale_refusal(flags);
             }
             // Operators need commands such as `INFO` most when the node has no lease.
@@ -250,7 +255,7 @@ impl ExecutionContext<'_> {
         admission.refusal(flags)
     }
 
-    /// Returns whether the node is out of memory, although the command may run.
+    /// Returns `Ok(true)` if memory is above `maxmemory`, but this command is allowed.
     #[inline(always)]
     fn check_memory(&mut self, origin: Origin<'_>, request: &Request<'_>) -> Result<bool, Stop> {
         if !self.admission.limits_memory {
@@ -271,7 +276,7 @@ impl ExecutionContext<'_> {
         Ok(true)
     }
 
-    /// Evicts keys if the origin can. A read does so too, because no slot is locked yet.
+    /// Evicts keys if the origin can, even for a read.
     #[inline(always)]
     fn has_memory_for(&mut self, origin: Origin<'_>, request: &Request<'_>) -> bool {
         let flags = request.flags;
@@ -288,9 +293,11 @@ impl ExecutionContext<'_> {
             (Origin::ScriptStart { .. } | Origin::QueuedScript, Exec::Script(invocation)) => {
                 self.make_room(!invocation.read_only)
             }
-            (Origin::Enqueue, _) if !is_checked_when_queued(request) => true,
+            (Origin::Queueing, _) if !is_checked_when_queued(request) => true,
             // A refusal by the role follows under the locks, and may become a redirect.
-            (Origin::Exec, _) if !request.writes() || self.admission.refusal(flags).is_some() => {
+            (Origin::TransactionUnlocked, _)
+                if !request.writes() || self.admission.refusal(flags).is_some() =>
+            {
                 true
             }
             _ if request.is_node_command(origin)
@@ -314,16 +321,17 @@ impl ExecutionContext<'_> {
         check: Check,
         text: &'static str,
     ) -> Stop {
-        let is_nested = matches!(
+        let cannot_wait = matches!(
             origin,
             Origin::Unblocked
+                | Origin::InTransaction
                 | Origin::QueuedScript
                 | Origin::Script(_)
                 | Origin::Module(..)
                 | Origin::ModuleKey(_)
         );
         let is_node_command = request.is_node_command(origin);
-        let may_wait = !is_nested && (!is_node_command || request.flags.accesses_data());
+        let may_wait = !cannot_wait && (!is_node_command || request.flags.accesses_data());
         // During a handover, the right answer depends on who becomes master.
         if may_wait && self.node.pause.hold_mode() != Paused::Nothing {
             return Stop::Wait(Wait::Pause(true));
@@ -336,14 +344,14 @@ impl ExecutionContext<'_> {
             (Origin::ScriptStart { .. }, slots) if !is_master => {
                 self.route_all(slots, request.flags)
             }
-            (Origin::Transaction(_), slots) if !is_master => {
+            (Origin::TransactionLocked(_), slots) if !is_master => {
                 self.route_all(slots, super::locked::transaction_routing(request))
             }
             _ => Ok(()),
         };
         match routed {
             Ok(()) => Stop::Reject(check, text.into()),
-            Err(redirect) => Stop::reject(Check::Routing, redirect),
+            Err(redirect) => Stop::reject(Check::RoutingLocked, redirect),
         }
     }
 

@@ -1,4 +1,5 @@
-//! The last step: makes the changes visible to replicas and to other clients.
+//! The last step: logs a transaction's or script's effects, serves blocked clients, and sends
+//! invalidations.
 
 use slotward_keyspace::Locked;
 
@@ -16,7 +17,7 @@ impl ExecutionContext<'_> {
         completion: Option<Completion<'_>>,
         locked: &mut Locked<'static>,
     ) {
-        // The log must have a push before the pop that it enables, so this comes first.
+        // First, because the log must have an `LPUSH` before the `BLPOP` that it unblocks.
         if self.conn.pending_effects.is_some() {
             self.append_pending_effects(locked);
         }
@@ -47,7 +48,7 @@ impl ExecutionContext<'_> {
         self.commit(Some(completion), &mut Locked::new());
     }
 
-    /// Appends the effects of a transaction or script as one unit, so that no copy gets a part.
+    /// Appends the effects of a transaction or script as one unit, so that no replica gets only some.
     fn append_pending_effects(&mut self, locked: &Locked<'static>) {
         let Some(effects) = self.conn.pending_effects.take() else { return };
         if effects.is_empty() {

@@ -52,7 +52,7 @@ impl ExecutionContext<'_> {
         // This changes only in a barrier action, so it is stable until the effects are appended.
         self.effects.set_propagating(self.node.replication.is_propagating());
         self.conn.pin_role_in_slot(self.admission.role);
-        // A write must not lose its reply, so it checks the size itself beforehand.
+        // Only reads get a limit. A write must not lose its reply, so its handler checks the size first.
         self.limit_reply(!request.writes());
         let is_recorded = self.start_recording(request);
 
@@ -70,7 +70,7 @@ impl ExecutionContext<'_> {
         if !self.admission.live.data.notify.is_none() {
             self.notify(request, &expired, events);
         }
-        // The records of the changes join the effects, so they come before propagation.
+        // Other regions need metadata on the changes. That is logged with the effects, so it comes first.
         if is_recorded {
             self.record_changes(request.argv, &expired, locked);
         }

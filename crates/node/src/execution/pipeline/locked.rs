@@ -41,11 +41,11 @@ impl ExecutionContext<'_> {
     ) -> Result<Ready<'r>, Stop> {
         let origin = admitted.origin();
         let request = admitted.request();
-        if origin.runs(Check::Current) && self.is_outdated() {
+        if origin.runs(Check::StillAdmitted) && self.is_outdated() {
             return Err(Stop::Readmit);
         }
         let was_asking = self.conn.asking;
-        if origin.runs(Check::Routing) {
+        if origin.runs(Check::RoutingLocked) {
             self.check_routing(origin, request, locked)?;
         }
         if origin.runs(Check::Budget) {
@@ -73,7 +73,7 @@ impl ExecutionContext<'_> {
         if origin.runs(Check::Snapshot) {
             self.check_snapshot(request, locked)?;
         }
-        if origin.runs(Check::Values) {
+        if origin.runs(Check::ValuesInMemory) {
             self.check_values(origin, request, locked)?;
         }
         Ok(())
@@ -94,11 +94,11 @@ impl ExecutionContext<'_> {
     ) -> Result<(), Stop> {
         let Request { id, argv, slots, info, .. } = *request;
         let routed = match (origin, slots) {
-            (Origin::Transaction(transaction), _) => {
+            (Origin::TransactionLocked(transaction), _) => {
                 let flags = transaction_routing(request);
                 self.route_transaction(transaction.commands(), slots, flags, locked)
             }
-            // `Check::Redirect` has routed it.
+            // `Check::RoutingUnlocked` has routed it.
             _ if request.is_node_command(origin) => return Ok(()),
             (_, [_]) if info.flags.contains(Flags::ASKING) && self.is_fenced() => {
                 Err(CmdError::text(fencing::STALE_TOKEN_ERROR))
@@ -107,16 +107,16 @@ impl ExecutionContext<'_> {
             (_, [slot]) => self.route_command(id, argv, info.flags, *slot, locked),
             _ => self.route_all(slots, info.flags),
         };
-        routed.map_err(|error| Stop::reject(Check::Routing, error))
+        routed.map_err(|error| Stop::reject(Check::RoutingLocked, error))
     }
 
     #[inline(always)]
     fn check_budget(&self, origin: Origin<'_>, request: &Request<'_>) -> Result<(), CmdError> {
         match origin {
             // Scripts and modules check each command that they call.
-            Origin::Queued if !request.is_data_command() => Ok(()),
+            Origin::InTransaction if !request.is_data_command() => Ok(()),
             // The size of the queue bounds a transaction's effects.
-            Origin::Queued => self.check_atomic_budget(request.flags),
+            Origin::InTransaction => self.check_atomic_budget(request.flags),
             _ => {
                 self.check_atomic_budget(request.flags)?;
                 self.check_script_effects(request.flags)

@@ -1,4 +1,4 @@
-//! The steps that every command takes, wherever it comes from.
+//! The steps that a command takes, wherever it comes from.
 //!
 //! | Step | Slots | Takes | Returns |
 //! |---|---|---|---|
@@ -8,23 +8,27 @@
 //! | [`commit`](ExecutionContext::commit) | Locked | [`Completion`] | |
 //!
 //! Only its step can construct an `Admitted` or a `Ready`, and nothing runs without a `Ready`: no
-//! handler, script, module or transaction. The caller takes the locks between the first two steps,
-//! because origins wait for them in different ways. If a check fails, the caller gets a [`Stop`],
+//! handler, script, module or transaction. The caller must hold the locks by the second
+//! step. It takes them itself, because origins wait for them in different ways. If a check fails, the caller gets a [`Stop`],
 //! and turns it into a reply, a script's error or a wait.
 //!
 //! A transaction, a script or a module's command takes the steps once as a whole. Each command in it
 //! takes the first three again, and ends with [`complete_nested`](ExecutionContext::complete_nested).
 //! One `commit` then covers all of them.
 //!
+//! A node command takes the same checks. Its handler is called with
+//! [`node_call`](ExecutionContext::node_call) instead of `execute`, and locks slots itself.
+//!
 //! To add a check, name it in [`Check`], and call it from `admit.rs`, or from `locked.rs` if its
 //! answer holds only while the slots are locked. It then runs for every origin. The table in
-//! `origin.rs` exempts an origin, and says why.
+//! `origin.rs` exempts an origin, and says why. A check fails with [`Stop::reject`], and finds the
+//! request's keys with [`keys_of`](ExecutionContext::keys_of).
 //!
 //! Commands from a master, an AOF, a slot move or another region take no step here. They have been
 //! admitted elsewhere and must not be refused: see [`apply`](super::apply).
 //!
-//! **Invariant:** role and ownership are checked under the slot locks, and the effects enter the
-//! replication log before those are released.
+//! **Invariant:** a data command's role and ownership are checked under its slot locks, and its effects
+//! enter the replication log before those are released.
 
 mod admit;
 mod commit;
@@ -66,7 +70,7 @@ pub(crate) struct Request<'r> {
     /// The first key, if it has been hashed already.
     pub(crate) key: Option<Key<'r>>,
     /// The slots of the keys, in ascending order. Empty inside a transaction, a script or a module's
-    /// command, which locks and routes them itself.
+    /// command, because that locks and routes them.
     pub(crate) slots: &'r [Slot],
 }
 
@@ -105,7 +109,7 @@ impl<'r> Request<'r> {
     #[inline]
     fn is_node_command(&self, origin: Origin<'_>) -> bool {
         matches!(self.info.exec, Exec::Node(_))
-            && !matches!(origin, Origin::Exec | Origin::Transaction(_))
+            && !matches!(origin, Origin::TransactionUnlocked | Origin::TransactionLocked(_))
     }
 }
 
@@ -130,7 +134,7 @@ impl Stop {
     /// The error for a command inside a transaction, a script or a module's command.
     ///
     /// # Panics
-    /// If it is not a rejection. These origins omit all checks that wait.
+    /// If it is not a rejection. For these origins, a check must reject instead of waiting.
     pub(crate) fn into_nested_error(self) -> Cow<'static, str> {
         match self {
             Stop::Reject(_, text) => text,

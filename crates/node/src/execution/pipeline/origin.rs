@@ -23,7 +23,7 @@ pub(crate) enum Check {
     /// A slow command waits for a pending barrier action.
     Barrier,
     /// Slot ownership, for a command that is queued or takes no locks beforehand.
-    Redirect,
+    RoutingUnlocked,
     /// A write waits while values are on their way from memory to disk.
     FreeMemory,
     /// Role, lease, loading, the region's role and persistence errors.
@@ -35,9 +35,9 @@ pub(crate) enum Check {
 
     // In `check_locked`.
     /// The role and the pause are still those of the admission.
-    Current,
+    StillAdmitted,
     /// Slot ownership, also of a slot that moves key by key.
-    Routing,
+    RoutingLocked,
     /// The memory that one transaction or script may use.
     Budget,
     /// A command on large values waits for a pending barrier action.
@@ -45,7 +45,7 @@ pub(crate) enum Check {
     /// A write waits for a large value that a snapshot still refers to.
     Snapshot,
     /// The values of the keys are in memory.
-    Values,
+    ValuesInMemory,
 }
 
 /// Where a command comes from.
@@ -61,13 +61,13 @@ pub(crate) enum Origin<'r> {
     Forwarded,
 
     /// A client's command that is being queued after `MULTI`.
-    Enqueue,
+    Queueing,
     /// A whole transaction before it takes its locks.
-    Exec,
+    TransactionUnlocked,
     /// A whole transaction under its locks.
-    Transaction(&'r Transaction),
+    TransactionLocked(&'r Transaction),
     /// A command of a running transaction.
-    Queued,
+    InTransaction,
 
     /// A client's `EVAL` or `FCALL`, before its script is looked up.
     Eval,
@@ -138,14 +138,18 @@ impl Origin<'_> {
         use Check::*;
 
         const NOT_NESTED: Omission = (&[Nesting, Budget], "It is not part of a transaction, script or module");
-        const NOT_RUN_HERE: Omission =
-            (&[Current, Routing, LargeKeys, Snapshot, Values], "It takes no locks, and is admitted again before it runs");
+        const RUNS_LATER: Omission =
+            (&[StillAdmitted, RoutingLocked, LargeKeys, Snapshot, ValuesInMemory],
+             "It takes no locks, and is admitted again before it runs");
         const CLIENT_HAS_PASSED: Omission =
-            (&[Subscriber, Busy, Barrier, Redirect, FreeMemory], "The client's own command has passed these");
+            (&[Subscriber, Busy, Barrier, RoutingUnlocked, FreeMemory],
+             "The client's own command has passed these");
         const CALLER_HOLDS_LOCKS: Omission =
-            (&[Current, LargeKeys, Snapshot], "The caller holds locks, and can neither give them up nor start again");
+            (&[StillAdmitted, LargeKeys, Snapshot],
+             "The caller holds locks, and can neither give them up nor start again");
         const LOCKS_ON_DEMAND: Omission =
-            (&[Routing, Values], "It locks slots on demand, and routes them and reads their values at that time");
+            (&[RoutingLocked, ValuesInMemory],
+             "It locks slots on demand, and routes them and reads their values at that time");
 
         match self {
             Origin::Client => const { mask(&[NOT_NESTED]) },
@@ -160,64 +164,74 @@ impl Origin<'_> {
                 CLIENT_HAS_PASSED,
                 CALLER_HOLDS_LOCKS,
                 (&[Arity, Memory], "It passed these before it blocked, and only moves or removes elements"),
-                (&[Pause], "The writer has passed it, and no pause starts while the writer holds its locks"),
-                (&[Routing], "A change of ownership ends the wait with a redirect"),
-                (&[Values], "The ready key was just written, and its other keys are pinned in memory"),
+                (&[Pause], "No blocked client is served during a pause: its key stays ready"),
+                (&[RoutingLocked], "A change of ownership ends the wait with a redirect"),
+                (&[ValuesInMemory],
+                 "The ready key was just written, and its other keys are pinned in memory"),
             ]) },
             Origin::Forwarded => const { mask(&[
                 NOT_NESTED,
                 (&[Arity], "The proxy has checked it to find the keys"),
-                (&[Busy, Mergeable, Barrier, Redirect, FreeMemory, Role, Memory], "The node that has the keys decides"),
-                (&[Current, Routing, LargeKeys, Snapshot, Values], "The entry node accesses none of its own keys"),
+                (&[Busy, Mergeable, Barrier, RoutingUnlocked, FreeMemory, Role, Memory],
+                 "The node that has the keys decides"),
+                (&[StillAdmitted, RoutingLocked, LargeKeys, Snapshot, ValuesInMemory],
+                 "The entry node accesses none of its own keys"),
             ]) },
 
-            Origin::Enqueue => const { mask(&[
-                NOT_RUN_HERE,
-                (&[FreeMemory, Pause, Budget], "Queueing changes no data. These apply at `EXEC`"),
+            Origin::Queueing => const { mask(&[
+                RUNS_LATER,
+                (&[FreeMemory, Pause], "Queueing changes no data. `EXEC` waits for these"),
+                (&[Budget], "Each command takes it when it runs"),
             ]) },
-            Origin::Exec => const { mask(&[
+            Origin::TransactionUnlocked => const { mask(&[
                 NOT_NESTED,
-                NOT_RUN_HERE,
+                RUNS_LATER,
                 CLIENT_HAS_PASSED,
-                (&[Arity, Permissions, Mergeable], "Each command takes these, when it is queued and when it runs"),
+                (&[Arity, Permissions, Mergeable],
+                 "Each command takes these when it is queued, and the last two again when it runs"),
                 (&[Role], "It follows under the locks, where a changed watched key takes precedence"),
             ]) },
-            Origin::Transaction(_) => const { mask(&[
+            Origin::TransactionLocked(_) => const { mask(&[
                 NOT_NESTED,
                 CLIENT_HAS_PASSED,
-                (&[Arity, Permissions, Mergeable], "Each command takes these, when it is queued and when it runs"),
+                (&[Arity, Permissions, Mergeable],
+                 "Each command takes these when it is queued, and the last two again when it runs"),
                 (&[Memory, Snapshot], "It has made room and waited for snapshots before it took its locks"),
-                (&[LargeKeys], "`EXEC` is held back by its own past duration"),
+                (&[LargeKeys], "`EXEC` has waited for the barrier if it was slow recently"),
             ]) },
-            Origin::Queued => const { mask(&[
+            Origin::InTransaction => const { mask(&[
                 CLIENT_HAS_PASSED,
                 CALLER_HOLDS_LOCKS,
                 (&[Arity, Nesting], "It passed these when it was queued"),
-                (&[Role, Memory, Pause, Routing, Values], "The whole transaction has passed these"),
+                (&[Role, Memory, Pause, RoutingLocked, ValuesInMemory],
+                 "The whole transaction has passed these, unless it has only `CLUSTER` commands"),
             ]) },
 
             Origin::Eval => const { mask(&[
                 NOT_NESTED,
-                NOT_RUN_HERE,
-                (&[Redirect, Role, Memory, Pause], "These depend on the script's flags: see `ScriptStart`"),
+                RUNS_LATER,
+                (&[RoutingUnlocked], "`ScriptStart` routes it under its locks"),
+                (&[Role, Memory, Pause], "These depend on the script's flags, so `ScriptStart` takes them"),
             ]) },
             Origin::ScriptStart { .. } => const { mask(&[
                 NOT_NESTED,
                 CLIENT_HAS_PASSED,
                 (&[Arity, Permissions, Mergeable], "`Eval` has passed these, and each call takes them again"),
-                (&[LargeKeys], "A script is held back by its own past duration"),
+                (&[LargeKeys], "A script waits for the barrier if it was slow recently"),
             ]) },
             Origin::QueuedScript => const { mask(&[
                 CLIENT_HAS_PASSED,
                 CALLER_HOLDS_LOCKS,
-                (&[Arity, Nesting, Permissions, Mergeable, Budget], "It has passed these as a queued command"),
-                (&[Pause, Routing, Values], "The whole transaction has passed these"),
+                (&[Arity, Nesting, Permissions, Mergeable, Budget],
+                 "It has passed these as a queued command"),
+                (&[Pause, RoutingLocked, ValuesInMemory], "The whole transaction has passed these"),
             ]) },
             Origin::Script(_) => const { mask(&[
                 CLIENT_HAS_PASSED,
                 CALLER_HOLDS_LOCKS,
                 LOCKS_ON_DEMAND,
-                (&[Pause], "A script that may write has passed it, and no pause starts while the script runs"),
+                (&[Pause],
+                 "A script that may write has passed it, and no pause starts while the script runs"),
             ]) },
 
             Origin::Module(..) => const { mask(&[CLIENT_HAS_PASSED, CALLER_HOLDS_LOCKS, LOCKS_ON_DEMAND]) },
@@ -226,14 +240,14 @@ impl Origin<'_> {
                 CALLER_HOLDS_LOCKS,
                 LOCKS_ON_DEMAND,
                 (&[Arity, Nesting], "The node has built the command"),
-                (&[Permissions], "The user has run no such command. The key is checked against their patterns"),
-                (&[Memory, Budget], "The API has no error for these. The module's command has passed them"),
+                (&[Permissions], "The user has not sent this command, so only their key patterns apply"),
+                (&[Memory, Budget], "The API has no error for these"),
             ]) },
         }
     }
 }
 
-/// The bits of the omitted checks. Fails to compile if one has no reason, or two.
+/// The bits of the omitted checks. Fails to compile if a reason is empty, or a check is listed twice.
 const fn mask(mut omissions: &[Omission]) -> u32 {
     let mut mask = 0;
     while let [(checks, reason), later @ ..] = omissions {

@@ -41,8 +41,8 @@ const CONDITIONS: [(Condition, Check); 8] = [
     (Condition::NoReplicas, Check::Role),
     (Condition::OutOfMemory, Check::Memory),
     (Condition::Pause, Check::Pause),
-    (Condition::Killed, Check::Current),
-    (Condition::SlotNotServed, Check::Routing),
+    (Condition::Killed, Check::StillAdmitted),
+    (Condition::SlotNotServed, Check::RoutingLocked),
 ];
 
 const MODULE: ModuleCaller =
@@ -59,10 +59,10 @@ fn expectations(transaction: &Transaction) -> Vec<(&'static str, Origin<'_>, &'s
         ("Resumed", Origin::Resumed, ".x.x.xxx"),
         ("Unblocked", Origin::Unblocked, ".x.x...."),
         ("Forwarded", Origin::Forwarded, ".x...x.."),
-        ("Enqueue", Origin::Enqueue, "xxxxx..x"),
-        ("Exec", Origin::Exec, "....xx.."),
-        ("Transaction", Origin::Transaction(transaction), "...x.xxx"),
-        ("Queued", Origin::Queued, ".x......"),
+        ("Queueing", Origin::Queueing, "xxxxx..x"),
+        ("TransactionUnlocked", Origin::TransactionUnlocked, "....xx.."),
+        ("TransactionLocked", Origin::TransactionLocked(transaction), "...x.xxx"),
+        ("InTransaction", Origin::InTransaction, ".x......"),
         ("Eval", Origin::Eval, "xxx....."),
         ("ScriptStart", Origin::ScriptStart { was_parked: false }, "...xxxxx"),
         ("QueuedScript", Origin::QueuedScript, "...xx..."),
@@ -127,11 +127,11 @@ fn failed_check(
         context.check_locked(admitted, &mut locked)
     });
     match verdict.err()? {
-        Stop::Reject(Check::Redirect, _) => Some(Check::Routing),
+        Stop::Reject(Check::RoutingUnlocked, _) => Some(Check::RoutingLocked),
         Stop::Reject(check, _) => Some(check),
         Stop::Wait(Wait::Pause(_)) => Some(Check::Pause),
         Stop::Wait(wait) => panic!("unexpected {wait:?}"),
-        Stop::Readmit => Some(Check::Current),
+        Stop::Readmit => Some(Check::StillAdmitted),
     }
 }
 
@@ -200,13 +200,13 @@ fn nested_origins_take_no_check_that_waits() {
     let waits = [
         Check::Barrier,
         Check::FreeMemory,
-        Check::Current,
+        Check::StillAdmitted,
         Check::LargeKeys,
         Check::Snapshot,
-        Check::Values,
+        Check::ValuesInMemory,
     ];
     for (name, origin, _) in expectations(&Transaction::default()) {
-        if ["Queued", "QueuedScript", "Script", "Module", "ModuleKey"].contains(&name) {
+        if ["InTransaction", "QueuedScript", "Script", "Module", "ModuleKey"].contains(&name) {
             assert!(!waits.iter().any(|check| origin.runs(*check)), "{name}");
         }
     }

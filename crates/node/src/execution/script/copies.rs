@@ -188,6 +188,9 @@ impl ScriptHost<'_, '_> {
         let ScriptHost { context, session } = self;
         let ready = context.check_locked(admitted, &mut session.locks.locked)?;
         let Request { id, info, argv, .. } = *ready.request();
+        if ready.request().writes() {
+            session.mark_written()?;
+        }
         let sandbox = session.sandbox.as_mut().expect("checked by the caller");
         let start = reply.len();
         let data_flags = [Flags::READ, Flags::WRITE, Flags::MAY_REPLICATE];

@@ -365,9 +365,6 @@ impl ScriptHost<'_, '_> {
                 CallError::WouldBlock
             });
         }
-        if request.writes() {
-            self.session.mark_written()?;
-        }
         if self.session.sandbox.is_some() && self.run_in_sandbox(admitted, reply)? {
             return Ok(());
         }
@@ -383,6 +380,11 @@ impl ScriptHost<'_, '_> {
         let request = admitted.request();
         self.lock_keys(request)?;
         let ready = self.context.check_locked(admitted, &mut self.session.locks.locked)?;
+        // Only now, so that a refused write leaves the script free to be killed. A module's calls are
+        // marked by its host.
+        if request.writes() && matches!(admitted.origin(), Origin::Script(_)) {
+            self.session.mark_written()?;
+        }
         self.require_values(request)?;
         if !self.context.prepare_command(request, &mut self.session.locks.locked) {
             self.lock_exclusively()?;

@@ -85,7 +85,9 @@ impl ExecutionContext<'_> {
             return Ok(());
         }
         match (origin, request.info.exec) {
-            (Origin::Transaction(transaction), _) => self.check_queued_values(transaction, locked),
+            (Origin::TransactionLocked(transaction), _) => {
+                self.check_queued_values(transaction, locked)
+            }
             (_, Exec::Data(_)) => self.check_data_values(request, locked),
             // After its first admission, a node command is outside the barrier and may lock no slot.
             (Origin::Resumed, Exec::Node(_)) => Ok(()),
@@ -157,14 +159,14 @@ impl ExecutionContext<'_> {
         let limit = self.admission.live.atomic_memory_limit;
         limit
             .check(total_loaded_bytes(&locations))
-            .map_err(|error| Stop::reject(Check::Values, error))?;
+            .map_err(|error| Stop::reject(Check::ValuesInMemory, error))?;
         let needs_room = match &self.conn.loads {
             Some(loads) if info.flags.contains(Flags::RUNS_QUEUE) => loads.needs_room,
             _ => may_load(info),
         };
         // A script on its own may only read, so it is refused at its first write.
         if needs_room && !matches!(info.exec, Exec::Script(_)) && self.cannot_load() {
-            return Err(Stop::reject(Check::Values, OUT_OF_MEMORY));
+            return Err(Stop::reject(Check::ValuesInMemory, OUT_OF_MEMORY));
         }
         self.claim(locations, needs_room)
     }
