@@ -42,7 +42,6 @@ use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::layer::SubscriberExt;
-use tracing_subscriber::util::SubscriberInitExt;
 
 use api::Namespace;
 use controller::Scope;
@@ -74,7 +73,8 @@ struct Options {
 async fn main() -> anyhow::Result<()> {
     let options = Options::parse();
     let filter: Targets = "info,kube_client=off,kube_runtime=warn".parse()?;
-    tracing_subscriber::fmt().with_ansi(false).with_target(false).finish().with(filter).init();
+    let subscriber = tracing_subscriber::fmt().with_ansi(false).with_target(false).finish();
+    tracing::subscriber::set_global_default(subscriber.with(filter))?;
     let monitor = Arc::new(Monitor::default());
     if let Some(port) = options.http_port {
         // The first accepts both families, unless IPv6 is disabled.

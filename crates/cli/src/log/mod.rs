@@ -19,7 +19,6 @@ use tracing_subscriber::Layer;
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::reload;
-use tracing_subscriber::util::SubscriberInitExt;
 
 use lines::LineFormatter;
 use queue::LogQueue;
@@ -83,7 +82,10 @@ pub(crate) fn init(settings: &Settings) -> anyhow::Result<()> {
     QUEUE.get_or_init(|| Arc::clone(&queue));
     let has_colors = settings.logfile.is_empty() && io::stdout().is_terminal();
     let lines = lines.with_ansi(has_colors).with_writer(queue);
-    tracing_subscriber::registry().with(lines.with_filter(filter)).init();
+    // `init` would also log the records of the `log` crate, but only in a workspace build, where
+    // loom enables that feature.
+    let subscriber = tracing_subscriber::registry().with(lines.with_filter(filter));
+    tracing::subscriber::set_global_default(subscriber)?;
     Ok(())
 }
 
