@@ -24,7 +24,7 @@ const BUDGETS: &[Budget] = &[
     Budget {
         command: "make test-all",
         selection: &["--workspace", "--edges", "normal,build,dev"],
-        crates_max: 474,
+        crates_max: 480,
     },
 ];
 

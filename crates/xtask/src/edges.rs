@@ -356,6 +356,7 @@ pub(crate) const CRATES: &[Crate] = &[
         ],
     ),
     impure("operator", &["config", "encryption", "net", "tls", "admin-cluster"]),
+    impure("models", &[]),
     impure("proto-gen", &[]),
     impure("xtask", &[]),
 ];
