@@ -10,7 +10,7 @@ from support import harness
 
 from . import client, copies, filling, guarantees, meters
 from .applications import APPLICATIONS
-from .applications.base import LARGE_VALUE_BYTES, SMALL_VALUE_BYTES, Allowances, Shape
+from .applications.base import LARGE_VALUE_BYTES, SMALL_VALUE_BYTES, Allowances, Shape, Write
 from .applications.bystanders import Crawler, Witness
 from .deployments import DEPLOYMENTS, MAXMEMORY
 from .load import Load
@@ -202,7 +202,8 @@ class Run:
     def losing_writes(self):
         """The block may lose as much as the guarantees allow."""
         now = time.monotonic()
-        start = max(now - self.guarantee.loss_s, self._safe_since or now - TRANSIT_S)
+        # A master that is too far ahead stops acknowledging writes, and the bound counts back from there.
+        start = max(Write.last_acknowledged - self.guarantee.loss_s, self._safe_since or now - TRANSIT_S)
         if self._crossed_since:
             self.allowances.hidden_writes.append([start, math.inf])
             start = self._crossed_since

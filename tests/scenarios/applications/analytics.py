@@ -82,5 +82,6 @@ class Analytics(Application):
             entries = copy.client.call("LRANGE", self._feed(feed), FEED_BYTES // ENTRY_BYTES - 1, -1)
             users = [int(entry[:8]) for entry in entries]
             is_intact = users[:1] == [-1] and entries == list(map(self._entry, users)) and len(set(users)) == len(users)
-            self.expect(is_intact and certain(writes) <= set(users[1:]) <= set(writes),
-                        f"a list in {copy.name} has {len(users) - 1} of {len(writes)} new entries")
+            self.expect(is_intact and set(users[1:]) <= set(writes), f"a list in {copy.name} has wrong entries")
+            missing = certain(writes) - set(users)
+            self.expect(not missing, f"a list in {copy.name} lacks {len(missing)} of {len(writes)} new entries")

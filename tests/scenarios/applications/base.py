@@ -73,6 +73,9 @@ class Write:
 
     __slots__ = ("acknowledged", "sent")
 
+    # Of any write in this process, which has one run at a time.
+    last_acknowledged = 0
+
     def __init__(self):
         self.sent = time.monotonic()
         self.acknowledged = None
@@ -82,7 +85,7 @@ class Write:
 
     def __exit__(self, error, *_):
         if error is None:
-            self.acknowledged = time.monotonic()
+            self.acknowledged = Write.last_acknowledged = time.monotonic()
 
 
 class Periods(list):
