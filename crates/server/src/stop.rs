@@ -1,7 +1,7 @@
 //! The steps between a request to shut down and the stop of the workers.
 //!
 //! A running script delays the handover and the final snapshot, which both need the barrier. It gets
-//! time to finish, and is then [undone](slotward_node::execution::undo). If that is impossible, the node
+//! time to finish, and is then undone. If that is impossible, the node
 //! exits around it: its effects are in no log, and its locks keep everything else from seeing them.
 
 use std::sync::Arc;

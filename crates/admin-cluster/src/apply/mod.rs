@@ -1,6 +1,6 @@
 //! `slotward cluster apply`: converges on a desired state.
 //!
-//! Each iteration reads the sentinels' status, [plans](plan) one action and [performs](driver) it.
+//! Each iteration reads the sentinels' status, plans one action and performs it.
 //! Nothing is carried over between iterations, so a run can be interrupted at any point.
 //!
 //! **Invariant:** a node leaves a shard with slots only while the remaining members are in sync.

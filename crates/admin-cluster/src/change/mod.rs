@@ -1,6 +1,6 @@
 //! Changes to a running cluster: slot assignment, membership, failover and upgrades.
 //!
-//! Every command first builds a [plan], prints it, and then [executes it](execute).
+//! Every command first builds a plan, prints it, and then executes it.
 
 mod execute;
 mod group;

@@ -1,6 +1,6 @@
 //! `slotward cluster recover`: recovers a cluster that cannot heal itself.
 //!
-//! It takes a [survey], makes a [plan], shows what each step loses, and [executes](execute) the steps once they are confirmed.
+//! It takes a survey, makes a plan, shows what each step loses, and executes the steps once they are confirmed.
 
 mod execute;
 pub(super) mod guard;

@@ -75,6 +75,12 @@ pub struct Yielder {
     run_time_min: Duration,
 }
 
+impl Default for Yielder {
+    fn default() -> Yielder {
+        Yielder::new()
+    }
+}
+
 impl Yielder {
     /// Starts the first time slice.
     pub fn new() -> Yielder {

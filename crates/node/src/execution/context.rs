@@ -47,7 +47,7 @@ pub enum Flow {
 
 impl Flow {
     /// Whether the command has its reply. If not, it must be admitted again.
-    pub fn is_done(self) -> bool {
+    pub fn is_done(&self) -> bool {
         matches!(self, Flow::Next)
     }
 }

@@ -81,7 +81,7 @@ pub(crate) async fn wait(
             match or_busy(batch, index, Some(&[slot]), worker.lock(slot)).await {
                 Some((barrier_guard, guard)) => {
                     resume(batch, buffer, index, barrier_guard, &mut Locked::from(guard))
-                        .map(Flow::is_done)
+                        .map(|flow| flow.is_done())
                 }
                 None => Ok(true),
             }
@@ -188,7 +188,7 @@ async fn run_multi_slot(
     let acquire = locking::lock(worker, &slots);
     match or_busy(batch, index, Some(&slots), acquire).await {
         Some((barrier_guard, mut locked)) => {
-            resume(batch, buffer, index, barrier_guard, &mut locked).map(Flow::is_done)
+            resume(batch, buffer, index, barrier_guard, &mut locked).map(|flow| flow.is_done())
         }
         None => Ok(true),
     }

@@ -69,6 +69,11 @@ impl Transaction {
     pub fn len(&self) -> usize {
         self.queue.len()
     }
+
+    /// Whether no command is queued.
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
 }
 
 /// The error for `WATCH` after `MULTI`.
@@ -229,7 +234,7 @@ async fn try_exec(batch: &mut Batch<'_>, plan: Plan<'_>) -> Result<Attempt, Clos
     let worker = batch.worker;
     let node = &worker.node;
     let needs = plan.needs;
-    if needs.only_cluster && plan.transaction.len() > 0 {
+    if needs.only_cluster && !plan.transaction.is_empty() {
         return exec_cluster_only(batch, plan.transaction).await;
     }
     if needs.may_suspend {

@@ -18,7 +18,7 @@ pub(crate) fn config(settings: &[(&str, &str)]) -> Config {
 }
 
 /// A node with these settings.
-pub fn node(settings: &[(&str, &str)]) -> Arc<Node> {
+pub(crate) fn node(settings: &[(&str, &str)]) -> Arc<Node> {
     let config = config(settings);
     let params = NodeParams {
         commands: CommandTable::new(&[], &[], config.settings()).unwrap(),

@@ -101,6 +101,11 @@ impl CommandLog {
         self.state.lock().entries.len()
     }
 
+    /// Whether there are no entries.
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
     /// The ID and cost of the newest entry.
     pub fn last(&self) -> Option<(u64, u64)> {
         self.state.lock().entries.front().map(|entry| (entry.id, entry.cost))

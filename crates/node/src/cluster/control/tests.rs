@@ -3,9 +3,8 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use slotward_config::Config;
 use slotward_failover::NodeRole;
-use slotward_topology::{Route, SlotMap, Topology};
+use slotward_topology::Route;
 use slotward_types::{Epoch, Incarnation, NodeId, Slot};
 
 use super::changes::{ChangeContext, Plan, plan};

@@ -80,6 +80,11 @@ impl UnitBatch {
         self.units.len()
     }
 
+    /// Whether there are no units.
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
     /// The stream's bytes.
     pub fn bytes(&self) -> &[u8] {
         &self.bytes

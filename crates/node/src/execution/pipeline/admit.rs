@@ -232,11 +232,11 @@ impl ExecutionContext<'_> {
                     return Some(READ_ONLY_SCRIPT);
                 }
             }
-            Origin::ScriptStart { .. } | Origin::QueuedScript => {
-                // Each of its commands must then allow stale data too.
-                if admission.is_stale() && flags.contains(Flags::STALE) {
-                    return None;
-                }
+            // Each of its commands must then allow stale data too.
+            Origin::ScriptStart { .. } | Origin::QueuedScript
+                if admission.is_stale() && flags.contains(Flags::STALE) =>
+            {
+                return None;
             }
             // The reply is dropped if the node's role changes before it is sent.
             Origin::Unblocked if !request.writes() => return None,
