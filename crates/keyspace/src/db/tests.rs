@@ -532,7 +532,7 @@ fn access_requires_the_slot_lock() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(if cfg!(miri) { 2 } else { 32 }))]
+    #![proptest_config(ProptestConfig::with_cases(32))]
 
     /// The counters match the contents after any sequence of operations.
     #[test]

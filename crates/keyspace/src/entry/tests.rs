@@ -29,7 +29,7 @@ fn compact_entries_have_six_bytes_overhead() {
 
 #[test]
 fn overwrite_handles_all_length_pairs() {
-    let lengths = || (0..=150).step_by(if cfg!(miri) { 37 } else { 1 });
+    let lengths = || 0..=150;
     for end in [None, Some(UnixMillis(5))] {
         for (old, new) in lengths().flat_map(|old| lengths().map(move |new| (old, new))) {
             let (old, new) = (vec![b'a'; old], vec![b'b'; new]);

@@ -188,7 +188,7 @@ fn locked_set_finds_each_slot() {
 
 #[test]
 fn all_lock_methods_are_mutually_exclusive() {
-    let rounds = if cfg!(miri) { 20 } else { 2000 };
+    let rounds = 2000;
     let keyspace = Keyspace::new(1, 0);
     let inside = AtomicUsize::new(0);
     let total = AtomicUsize::new(0);

@@ -253,7 +253,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(if cfg!(miri) { 2 } else { 192 }))]
+    #![proptest_config(ProptestConfig::with_cases(192))]
 
     #[test]
     fn snapshot_is_point_in_time(steps in steps()) {
@@ -299,7 +299,7 @@ fn ended_snapshot_receives_no_entries() {
 fn walk_is_consistent_under_concurrent_writes() {
     let mut world = Fixture::new();
     (0..400).for_each(|key| world.put(DbIndex(0), key, 6));
-    for _ in 0..if cfg!(miri) { 1 } else { 20 } {
+    for _ in 0..20 {
         world.begin();
         let RunningWalk { id, mut cursor, sink, want } = world.running.pop().unwrap();
         let (keyspace, limits) = (&world.keyspace, &world.limits);

@@ -150,7 +150,7 @@ fn run(steps: &[Step], keys: u16) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(if cfg!(miri) { 4 } else { 128 }))]
+    #![proptest_config(ProptestConfig::with_cases(128))]
 
     #[test]
     fn behaves_like_a_map_and_scans_miss_nothing(steps in steps(40)) {
@@ -158,16 +158,13 @@ proptest! {
     }
 
     #[test]
-    fn behaves_like_a_map_with_many_entries(steps in steps(if cfg!(miri) { 100 } else { 3000 })) {
-        run(&steps, if cfg!(miri) { 100 } else { 3000 });
+    fn behaves_like_a_map_with_many_entries(steps in steps(3000)) {
+        run(&steps, 3000);
     }
 }
 
 #[test]
 fn large_table_resizes_by_segments() {
-    if cfg!(miri) {
-        return; // The same code paths as in `root`, at a size that takes Miri minutes.
-    }
     let mut table = Table::new(SEED);
     let mut hashes = Vec::new();
     for number in 0..40_000u64 {
@@ -191,7 +188,7 @@ fn large_table_resizes_by_segments() {
 #[test]
 fn overhead_is_under_eleven_bytes_per_entry() {
     let mut table = Table::new(SEED);
-    for len in 1..=if cfg!(miri) { 200 } else { 4000 } {
+    for len in 1..=4000 {
         add(&mut table, len, 0);
         // These sizes fill the array exactly; others leave up to a fifth as spare capacity.
         if [192, 256, 1280, 1536, 3584].contains(&len) {

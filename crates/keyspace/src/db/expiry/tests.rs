@@ -194,7 +194,7 @@ fn check(world: &Fixture, model: &mut Model) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(if cfg!(miri) { 2 } else { 64 }))]
+    #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
     fn every_expired_key_is_removed(steps in prop::collection::vec(step(), 1..250)) {
