@@ -124,6 +124,31 @@ impl ModuleCaller {
 /// Checks that an origin omits, and why.
 type Omission = (&'static [Check], &'static str);
 
+const NOT_NESTED: Omission =
+    (&[Check::Nesting, Check::Budget], "It is not part of a transaction, script or module");
+const RUNS_LATER: Omission = (
+    &[
+        Check::StillAdmitted,
+        Check::RoutingLocked,
+        Check::LargeKeys,
+        Check::Snapshot,
+        Check::ValuesInMemory,
+    ],
+    "It takes no locks, and is admitted again before it runs",
+);
+const CLIENT_HAS_PASSED: Omission = (
+    &[Check::Subscriber, Check::Busy, Check::Barrier, Check::RoutingUnlocked, Check::FreeMemory],
+    "The client's own command has passed these",
+);
+const CALLER_HOLDS_LOCKS: Omission = (
+    &[Check::StillAdmitted, Check::LargeKeys, Check::Snapshot],
+    "The caller holds locks, and can neither give them up nor start again",
+);
+const LOCKS_ON_DEMAND: Omission = (
+    &[Check::RoutingLocked, Check::ValuesInMemory],
+    "It locks slots on demand, and routes them and reads their values at that time",
+);
+
 impl Origin<'_> {
     /// Whether a command from here takes this check. Free if both are known at compile time.
     #[inline(always)]
@@ -136,20 +161,6 @@ impl Origin<'_> {
     #[rustfmt::skip]
     const fn omitted(self) -> u32 {
         use Check::*;
-
-        const NOT_NESTED: Omission = (&[Nesting, Budget], "It is not part of a transaction, script or module");
-        const RUNS_LATER: Omission =
-            (&[StillAdmitted, RoutingLocked, LargeKeys, Snapshot, ValuesInMemory],
-             "It takes no locks, and is admitted again before it runs");
-        const CLIENT_HAS_PASSED: Omission =
-            (&[Subscriber, Busy, Barrier, RoutingUnlocked, FreeMemory],
-             "The client's own command has passed these");
-        const CALLER_HOLDS_LOCKS: Omission =
-            (&[StillAdmitted, LargeKeys, Snapshot],
-             "The caller holds locks, and can neither give them up nor start again");
-        const LOCKS_ON_DEMAND: Omission =
-            (&[RoutingLocked, ValuesInMemory],
-             "It locks slots on demand, and routes them and reads their values at that time");
 
         match self {
             Origin::Client => const { mask(&[NOT_NESTED]) },
