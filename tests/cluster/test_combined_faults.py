@@ -18,6 +18,7 @@ from support.shards import (
     count,
     hand_over,
     in_sync_replicas,
+    leader_of,
     open_slot,
     pair,
     replica_of,
@@ -360,7 +361,10 @@ def test_keys_left_in_a_slot_that_was_given_away_go_to_a_rollback_file(start):
 
 def test_a_restored_majority_of_sentinels_is_noticed_and_recovered(start, folder):
     cluster = start()
-    kept, *restored = cluster.sentinels
+    # Stopping the leader would start a term that the copies do not know. They could then elect a second leader
+    # for it, which fails an assertion in debug builds of openraft.
+    kept = leader_of(cluster)
+    restored = [sentinel for sentinel in cluster.sentinels if sentinel is not kept]
     copies = []
     for number, sentinel in enumerate(restored):
         sentinel.stop()

@@ -12,7 +12,7 @@ from support import harness, resp
 from support.disks import Disk
 from support.harness import eventually
 from support.recovery import members, report, run
-from support.shards import pair
+from support.shards import leader_of, pair
 
 ALWAYS = ("--appendonly", "yes", "--appendfsync", "always")
 QUICK = ("--disk-timeout-ms", 1500)
@@ -145,11 +145,6 @@ def test_a_replica_with_a_hung_disk_keeps_a_bounded_log_and_rewrites_its_aof(fol
     replica.kill()
     assert replica.start().call("GETRANGE", "k", 0, 0) == chr(11)
     replica.kill()
-
-
-def leader_of(group):
-    status = json.loads(group.sentinels[0].call("SENTINEL", "SLOTWARD-STATUS"))
-    return next(sentinel for sentinel in group.sentinels if sentinel.address == status["leader"])
 
 
 @pytest.mark.real_timing

@@ -38,6 +38,11 @@ def open_slot(source, target):
     source.call("CLUSTER", "SETSLOT", SLOT, "MIGRATING", target.call("CLUSTER", "MYID"))
 
 
+def leader_of(group):
+    status = json.loads(group.sentinels[0].call("SENTINEL", "SLOTWARD-STATUS"))
+    return next(sentinel for sentinel in group.sentinels if sentinel.address == status["leader"])
+
+
 def in_sync_replicas(master):
     return master.info("replication")["slotward_in_sync_replicas"]
 
