@@ -66,8 +66,8 @@ impl Drop for Temporaries {
 /// Releases a reference at the callback's end, if the context has automatic memory.
 ///
 /// # Safety
-/// The caller hands over a reference that `release` can give up. Whoever releases it earlier calls
-/// [`untrack`].
+/// `object` must be an owned reference that is valid to pass to `release`. Code that releases it before
+/// the callback ends must call [`untrack`].
 pub(super) unsafe fn track(context: Context, object: *mut c_void, release: Release) {
     with_state(|state| {
         if context == Context::CURRENT && state.temporaries.is_automatic {
