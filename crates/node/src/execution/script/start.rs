@@ -23,7 +23,7 @@ use crate::execution::call::Exec;
 use crate::execution::conn::CloseReason;
 use crate::execution::context::{ExecutionContext, Flow, Wait};
 use crate::execution::locking::{self, ExclusiveGuard};
-use crate::execution::pipeline::{Completion, Origin, Ready, Request};
+use crate::execution::pipeline::{Check, Completion, Origin, Ready, Request, Stop};
 use crate::execution::worker::Worker;
 use crate::node::Node;
 
@@ -121,14 +121,32 @@ impl ExecutionContext<'_> {
     #[cold]
     fn fail_lookup(&mut self, command: &Request<'_>, text: String) -> Flow {
         let Request { id, argv, .. } = *command;
-        // The function may be in the part of the file that is not loaded yet.
-        if self.admission.is_loading() && self.conn.pending_effects.is_none() {
-            return self.reject(id, LOADING);
+        if self.conn.pending_effects.is_none()
+            && let Err(stop) = self.check_missing_script(command)
+        {
+            return self.reject_or_wait(id, stop);
         }
         self.feed_script_to_monitors(id, argv);
         let outcome = Err(CmdError::Other(text.into()));
         self.finish_command(Completion { id, argv, reply_start: self.reply.len(), outcome });
         Flow::Next
+    }
+
+    /// Only a node that would run a function may report it as missing, which clients do not retry.
+    /// Any other may have yet to get it from its files, its master or its sentinels.
+    fn check_missing_script(&mut self, command: &Request<'_>) -> Result<(), Stop> {
+        if self.admission.is_loading() {
+            return Err(Stop::reject(Check::Role, LOADING));
+        }
+        // After `NOSCRIPT`, a client sends the text, which takes the checks with its own flags.
+        if !matches!(command.info.exec, Exec::Script(it) if it.source == ScriptSource::Function) {
+            return Ok(());
+        }
+        let request = Request { flags: effective_flags(command.flags, None), ..*command };
+        self.admit(Origin::ScriptStart { was_parked: false }, &request)?;
+        let routed = self.route_queued(request.id, request.argv, request.flags, request.slots);
+        self.conn.asking = false;
+        routed.map_err(|error| Stop::reject(Check::RoutingUnlocked, error))
     }
 
     /// Takes a whole script through the checks, and locks its keys unless `locks` has them. Also
