@@ -2,7 +2,7 @@
 //! sentinels, or are applied locally in a single-node cluster.
 
 use slotward_commands::{Arg, CmdError, Command, Flags, Group};
-use slotward_node::cluster::control::{self, ClusterChange};
+use slotward_node::cluster::control::{self, ClusterChange, Control};
 use slotward_node::execution::call::{
     CommandResult, Handler, HandlerFuture, NodeCall, NodeCommand,
 };
@@ -11,11 +11,10 @@ use slotward_resp::known_error;
 use slotward_topology::{SlotMap, TopologyView};
 use slotward_types::{NodeId, Slot, slot_of};
 
-use super::foreign_moves;
 use super::setslot::setslot;
 use super::slot_moves::{cancelslotmigrations, getslotmigrations, migrateslots, migration};
 use super::slot_stats::{SLOT_STATS_ARGS, slot_stats};
-use super::{ANYTIME, container, row};
+use super::{ANYTIME, container, foreign_moves, row};
 
 const CLUSTER_ADMIN: Flags = Flags::ADMIN.union(Flags::STALE).union(Flags::NO_ASYNC_LOADING);
 const TOPOLOGY_CHANGE: Flags = CLUSTER_ADMIN.union(Flags::AUDITED);
@@ -730,9 +729,8 @@ fn change<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
             call.reply.simple(&reply);
             return Ok(());
         }
-        let control = node
-            .cluster
-            .control
+        let control = Control::of(&node)
+            .handle
             .get()
             .ok_or(CmdError::text("ERR the control plane is not running"))?;
         let reply = control.change_for(&call.conn.client, change).await;

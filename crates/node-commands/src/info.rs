@@ -10,10 +10,9 @@ use slotward_encryption::key_store;
 use slotward_keyspace::DbIndex;
 use slotward_node::Node;
 use slotward_node::node::live::LiveSettings;
-use slotward_node::persistence::saves::ActiveSave;
-use slotward_node_base::platform::clock;
+use slotward_node::state::saves::ActiveSave;
 use slotward_node_base::platform::clock::CpuSeconds;
-use slotward_node_base::platform::memory;
+use slotward_node_base::platform::{clock, memory};
 use slotward_node_base::services::cached_sockets::Purpose;
 use slotward_node_base::services::clients::ClientTotals;
 use slotward_node_base::services::pause::Paused;
@@ -24,9 +23,8 @@ use slotward_node_base::services::ttl_sample::TtlSample;
 use slotward_topology::Viewpoint;
 use slotward_types::REDIS_VERSION;
 
-use crate::VERSION;
 use crate::info_value::Value::{self, Decimal, HumanBytes};
-use crate::module;
+use crate::{VERSION, module};
 
 /// Lazily computed node statistics, shared by all fields of one reply.
 struct InfoSnapshot<'n> {

@@ -2,16 +2,16 @@
 
 use std::rc::Rc;
 
-use slotward_commands::Nesting;
-use slotward_commands::ProxyPolicy;
-use slotward_commands::{Arg, Arity, CmdError, Command, Deprecated, Flags, Group, Run};
+use slotward_commands::{
+    Arg, Arity, CmdError, Command, Deprecated, Flags, Group, Nesting, ProxyPolicy, Run,
+};
 use slotward_node::execution::call::{
     CommandResult, Handler, HandlerFuture, NodeCall, NodeCommand,
 };
 use slotward_node::execution::conn::{DetachedConnection, ReplicaOf};
+use slotward_node::execution::replicaof::become_master;
 use slotward_node::execution::wait_acks;
 use slotward_node::replication::session::{self, SyncRequest};
-use slotward_node::replication::unmanaged::become_master;
 use slotward_node::replication::{handover, role};
 use slotward_replication::{Replconf, parse_psync};
 

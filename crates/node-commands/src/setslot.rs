@@ -4,15 +4,15 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use slotward_commands::CmdError;
+use slotward_node::Node;
+use slotward_node::cluster::control::{ClusterChange, Control, has_keys_in};
+use slotward_node::cluster::moves::flush::confirm_removals;
+use slotward_node::cluster::open_slots;
+use slotward_node::execution::call::{HandlerFuture, NodeCall};
+use slotward_node::state::open_slots::OpenSlotState;
+use slotward_node_base::services::clients::Client;
 use slotward_resp::known_error;
 use slotward_topology::OpenSlot;
-
-use slotward_node::Node;
-use slotward_node::cluster::control::{ClusterChange, has_keys_in};
-use slotward_node::cluster::moves::flush::confirm_removals;
-use slotward_node::cluster::open_slots::{self, OpenSlotState};
-use slotward_node::execution::call::{HandlerFuture, NodeCall};
-use slotward_node_base::services::clients::Client;
 use slotward_types::{NodeId, Slot};
 
 use super::cluster::{require_cluster_mode, slot, text_error};
@@ -165,7 +165,7 @@ pub(super) async fn change_cluster(
     client: &Client,
     change: ClusterChange,
 ) -> Result<(), CmdError> {
-    let control = node.cluster.control.get();
+    let control = Control::of(node).handle.get();
     let control = control.ok_or(CmdError::text("ERR the control plane is not running"))?;
     control.change_for(client, change).await.map(|_| ()).map_err(|refusal| text_error(refusal.text))
 }

@@ -3,11 +3,10 @@
 
 use std::sync::atomic::Ordering;
 
-use slotward_commands::ProxyPolicy;
-use slotward_commands::{Arg, CmdError, Command, Flags, Group, Secrets};
+use slotward_commands::{Arg, CmdError, Command, Flags, Group, ProxyPolicy, Secrets};
 use slotward_config::{REDACTED, SetError, bytes_of, text_of};
 use slotward_failover::{DiskStatus, StageKey};
-use slotward_node::cluster::control::{self, HasVersion, SentinelGroup};
+use slotward_node::cluster::control::{self, Control, HasVersion, SentinelGroup};
 use slotward_node::cluster::fan_out::{self, ShardQuery as _};
 use slotward_node::cluster::moves;
 use slotward_node::execution::call::{
@@ -425,7 +424,7 @@ fn bus(call: &mut NodeCall<'_>) -> CommandResult {
 
 fn hello(call: &mut NodeCall<'_>) -> CommandResult {
     let peer_hellos =
-        call.node.cluster.sentinel_hellos.exchange(&call.text(2)).map_err(text_error)?;
+        Control::of(call.node).sentinel_hellos.exchange(&call.text(2)).map_err(text_error)?;
     call.reply.array(peer_hellos.len());
     peer_hellos.iter().for_each(|text| call.reply.bulk(text.as_bytes()));
     Ok(())
@@ -455,7 +454,7 @@ fn attend<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
 
 fn group<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
     Box::pin(async move {
-        let own_group = call.node.cluster.sentinel_group.lock().await;
+        let own_group = Control::of(call.node).sentinel_group.lock().await;
         let line = own_group.as_ref().map(control::group_line);
         call.reply.simple(&line.unwrap_or_default());
         Ok(())

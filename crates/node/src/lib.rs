@@ -15,5 +15,6 @@ pub mod persistence;
 pub mod proxy;
 pub mod replication;
 pub mod settings;
+pub mod state;
 
 pub use node::Node;

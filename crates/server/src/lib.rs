@@ -4,6 +4,7 @@
 
 mod connections;
 mod defrag;
+mod host;
 mod http;
 mod run;
 mod secrets;
@@ -11,12 +12,12 @@ mod stop;
 mod timers;
 mod watchdog;
 
+pub use host::Host;
 pub use run::{replay_aof, run};
 pub use slotward_allocator::Allocator;
 pub use slotward_node::cluster::control::{
     EmbeddedSentinel, EmbeddedSentinelConfig, GroupCallback, SentinelLauncher,
 };
-pub use slotward_node::node::Host;
 
 /// The Slotward version.
 pub(crate) const VERSION: &str = env!("CARGO_PKG_VERSION");

@@ -9,15 +9,14 @@ use std::time::Duration;
 use anyhow::Context;
 use slotward_config::{Config, Settings};
 use slotward_indexer as search;
-use slotward_node::cluster::control::SentinelGroup;
+use slotward_node::cluster::control::{Control, SentinelGroup};
 use slotward_node::cluster::{control, users};
 use slotward_node::execution::command_table::CommandTable;
 use slotward_node::execution::{expiry, tier};
 use slotward_node::node::feature::Feature;
-use slotward_node::node::{Host, Node, NodeParams, Rebind};
+use slotward_node::node::{Node, NodeParams, Rebind};
 use slotward_node::persistence::{aof, dir_lock, encryption, loading, saves};
-use slotward_node::replication;
-use slotward_node::settings;
+use slotward_node::{replication, settings};
 use slotward_node_base::platform::{clock, descriptors, machine, memory, threads};
 use slotward_node_base::services::release_marker;
 use slotward_node_base::services::tier::Tier;
@@ -28,13 +27,12 @@ use slotward_system::PidFile;
 use slotward_topology::{SlotMap, Topology};
 use tokio::sync::mpsc;
 
-use crate::VERSION;
 use crate::connections::listen::{self, Listener};
 use crate::connections::{proxy_ports, tls, worker};
+use crate::host::Host;
 use crate::secrets::ExternalSecrets;
 use crate::stop::{Exit, Signals, wait_for_shutdown};
-use crate::timers;
-use crate::{defrag, http};
+use crate::{VERSION, defrag, http, timers};
 
 /// The time at startup during which connections wait in the backlog instead of getting `LOADING`.
 const LOADING_GRACE: Duration = Duration::from_millis(50);
@@ -67,9 +65,7 @@ pub fn run(
         .transpose()?;
     let node = Node::new(NodeParams {
         config_file: config_file.to_owned(),
-        sentinel_group,
-        host,
-        ..standalone_params(config, workers, features(region_port))?
+        ..node_params(config, workers, features(region_port), sentinel_group, host)?
     })?;
     secrets.apply(&node);
     prepare(&node, &settings)?;
@@ -99,7 +95,7 @@ pub fn run(
     ready();
     let exit = runtime.block_on(wait_for_shutdown(&node, &mut signals));
     slotward_node::persistence::disk_monitor::guard_exit(&node);
-    node.cluster.sentinel_host.stop();
+    Control::of(&node).sentinel_host.stop();
     node.process.shutdown.begin();
     node.network.listen_sockets.close();
     for thread in threads {
@@ -146,7 +142,7 @@ fn prepare(node: &Arc<Node>, settings: &Settings) -> anyhow::Result<()> {
 pub fn replay_aof(config: Config, folder: &Path, names: &[String]) -> anyhow::Result<()> {
     clock::start_calibration();
     let workers = worker_count(config.settings());
-    let node = Node::new(standalone_params(config, workers, features(None))?)?;
+    let node = Node::new(node_params(config, workers, features(None), None, Host::default())?)?;
     start_workers(&node, workers)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let outcome = runtime.block_on(aof::load_read_only(&node, folder, names));
@@ -159,11 +155,13 @@ fn features(region_port: Option<Vec<TcpListener>>) -> Vec<Box<dyn Feature>> {
     vec![Box::new(SearchFeature), Box::new(RegionsFeature::new(region_port))]
 }
 
-/// The startup parameters of a node without sentinels.
-fn standalone_params(
+/// The startup parameters of a node without a configuration file.
+fn node_params(
     config: Config,
     workers: usize,
     features: Vec<Box<dyn Feature>>,
+    sentinel_group: Option<SentinelGroup>,
+    host: Host,
 ) -> anyhow::Result<NodeParams> {
     let table = CommandTable::new(&commands::all(), &features, config.settings())?;
     commands::module::load_configured(&table, &config)?;
@@ -180,8 +178,14 @@ fn standalone_params(
         workers,
         seed: random_seed()?,
         slot_map: SlotMap::new(Arc::new(Topology::default()), None),
-        sentinel_group: None,
-        host: Host::default(),
+        is_managed: sentinel_group.is_some(),
+        control: Box::new(Control::new(
+            sentinel_group,
+            host.sentinel,
+            settings::shared::apply_from_cluster,
+        )),
+        sentinel_files: host.sentinel_files,
+        set_log_level: host.set_log_level,
     })
 }
 

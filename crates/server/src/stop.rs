@@ -9,12 +9,11 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use slotward_config::Settings;
-use slotward_node::Node;
 use slotward_node::cluster::control;
 use slotward_node::node::shutdown::ShutdownOptions;
-use slotward_node::persistence::aof::{self, Phase};
-use slotward_node::persistence::saves;
-use slotward_node::replication;
+use slotward_node::persistence::{aof, saves};
+use slotward_node::state::aof::Phase;
+use slotward_node::{Node, replication};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// The polling interval while `DEBUG PAUSE-CRON` is active.

@@ -1,69 +1,96 @@
-//! Enforces the layers inside `node-base` and `node`: a module may import only from its own or a
-//! lower one. Between crates, `edges.rs` and the compiler do that.
-//!
-//! The remaining upward imports are allowlisted with a reason. New ones are errors, and so are
-//! unused entries.
+//! Enforces the layers inside `node-base` and `node`: a module may use only its own or a lower one, by
+//! import or by method. Between crates, `edges.rs` and the compiler do that.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use crate::walk::SourceFile;
 
 /// The directories that contain the layers.
 const SOURCES: [&str; 2] = ["crates/node-base/src/", "crates/node/src/"];
 
-/// The layers, lowest first.
-const LAYERS: &[&str] = &[
-    "platform",
-    "services",
-    "node",
-    "execution",
-    "persistence",
-    "replication",
-    "cluster",
-    "proxy",
-    "settings",
+/// The layers, lowest first. The path of a command is one layer: the node holds the command table and
+/// the workers, handlers take the node, and a connection holds its proxy state.
+const LAYERS: &[&[&str]] = &[
+    &["platform"],
+    &["services"],
+    &["state"],
+    &["node", "execution", "proxy"],
+    &["persistence"],
+    &["replication"],
+    &["cluster"],
+    &["settings"],
 ];
 
-/// The allowlist's path, relative to the repository root.
-pub(crate) const ALLOWLIST: &str = "crates/xtask/upward.txt";
+/// A source file in a layer, without its comments and tests.
+struct Source<'f> {
+    module: &'f str,
+    layer: usize,
+    code: String,
+}
 
-/// Reports unlisted upward imports and unused allowlist entries.
-pub(crate) fn check(files: &[SourceFile], list: &str) -> Vec<String> {
-    let found = upward_imports(files);
-    let mut listed = BTreeMap::new();
-    let mut errors = Vec::new();
-    for line in list.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
-        match line.split_once(": ") {
-            Some((import, reason)) if !reason.trim().is_empty() => {
-                _ = listed.insert(import, reason)
-            }
-            _ => errors.push(format!("{ALLOWLIST}: '{line}' gives no reason")),
-        }
-    }
-    for import in &found {
-        if !listed.contains_key(import.as_str()) {
-            errors.push(format!("{import} runs up: see docs/internals/crates.md"));
-        }
-    }
-    for import in listed.keys().filter(|import| !found.contains(**import)) {
-        errors.push(format!("{ALLOWLIST}: nothing needs '{import}' any more: remove the line"));
-    }
-    errors
+/// Reports the imports and calls that point up.
+pub(crate) fn check(files: &[SourceFile]) -> Vec<String> {
+    let sources: Vec<Source<'_>> = files.iter().filter_map(source_of).collect();
+    let found = upward_imports(&sources).into_iter().chain(upward_calls(&sources));
+    found.map(|edge| format!("{edge} points up: see docs/internals/crates.md")).collect()
+}
+
+fn source_of(file: &SourceFile) -> Option<Source<'_>> {
+    let is_test = file.path.ends_with("/tests.rs") || file.path.ends_with("/testing.rs");
+    let module = module_of(&file.path).filter(|_| !is_test)?;
+    let code = file.text.split("#[cfg(test)]\nmod tests {").next()?;
+    let lines: Vec<&str> = code.lines().filter_map(|line| line.split("//").next()).collect();
+    Some(Source { module, layer: layer_of(module), code: lines.join("\n") })
 }
 
 /// Returns the upward imports, as `module -> module`.
-fn upward_imports(files: &[SourceFile]) -> BTreeSet<String> {
-    let modules: BTreeSet<&str> = files.iter().filter_map(|file| module_of(&file.path)).collect();
+fn upward_imports(sources: &[Source<'_>]) -> BTreeSet<String> {
+    let modules: BTreeSet<&str> = sources.iter().map(|source| source.module).collect();
     let mut found = BTreeSet::new();
-    for file in files {
-        let is_test = file.path.ends_with("/tests.rs") || file.path.ends_with("/testing.rs");
-        let Some(module) = module_of(&file.path).filter(|_| !is_test) else { continue };
-        let layer = layer_of(module);
-        let used = imports(&file.text, &modules);
-        let upward = used.iter().filter(|used| layer_of(used) > layer);
+    for Source { module, layer, code } in sources {
+        let used = imports(code, &modules);
+        let upward = used.iter().filter(|used| layer_of(used) > *layer);
         found.extend(upward.map(|used| format!("{module} -> {used}")));
     }
     found
+}
+
+/// Returns the calls of methods that a higher layer adds to a lower layer's type, which need no
+/// import. Calls are matched by name, so such a method needs a distinctive one.
+fn upward_calls(sources: &[Source<'_>]) -> BTreeSet<String> {
+    let mut found = BTreeSet::new();
+    for upper in sources {
+        let lower = || sources.iter().filter(|source| source.layer < upper.layer);
+        for block in upper.code.split("\nimpl ").skip(1) {
+            let declares = |source: &Source<'_>| {
+                words_after(&source.code, "struct ").any(|name| name == first_word(block))
+            };
+            if declares(upper) || !lower().any(declares) {
+                continue;
+            }
+            for method in visible_methods(block) {
+                let call = format!(".{method}(");
+                for caller in lower().filter(|source| source.code.contains(&call)) {
+                    found.insert(format!("{} -> {}::{method}", caller.module, upper.module));
+                }
+            }
+        }
+    }
+    found
+}
+
+/// The methods that other layers can call, of the `impl` block at the start of `code`.
+fn visible_methods(code: &str) -> impl Iterator<Item = &str> {
+    let lines = code.lines().take_while(|line| *line != "}");
+    lines.filter(|line| line.starts_with("    pub")).flat_map(|line| words_after(line, "fn "))
+}
+
+fn words_after<'c>(code: &'c str, keyword: &'c str) -> impl Iterator<Item = &'c str> {
+    code.split(keyword).skip(1).map(first_word)
+}
+
+fn first_word(text: &str) -> &str {
+    text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_').next().unwrap_or_default()
 }
 
 /// A file's module: `node` for `node/mod.rs`, and `node/live` for `node/live.rs` and its
@@ -71,33 +98,29 @@ fn upward_imports(files: &[SourceFile]) -> BTreeSet<String> {
 fn module_of(path: &str) -> Option<&str> {
     let path =
         SOURCES.iter().find_map(|sources| path.strip_prefix(sources))?.strip_suffix(".rs")?;
-    let Some((folder, rest)) = path.split_once('/') else {
+    let Some((directory, rest)) = path.split_once('/') else {
         return (path != "lib").then_some(path);
     };
     let first = rest.split('/').next().unwrap_or_default();
-    Some(if first == "mod" { folder } else { &path[..folder.len() + 1 + first.len()] })
+    Some(if first == "mod" { directory } else { &path[..directory.len() + 1 + first.len()] })
 }
 
 /// A module's layer index.
 fn layer_of(module: &str) -> usize {
-    let folder = module.split('/').next().unwrap_or_default();
-    LAYERS.iter().position(|known| *known == folder).unwrap_or(LAYERS.len())
+    let directory = module.split('/').next().unwrap_or_default();
+    LAYERS.iter().position(|known| known.contains(&directory)).unwrap_or(LAYERS.len())
 }
 
-/// The modules referenced through `crate::`, ignoring comments and tests.
-fn imports(text: &str, modules: &BTreeSet<&str>) -> BTreeSet<String> {
-    let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
-    let code: Vec<&str> =
-        code.lines().map(|line| line.split("//").next().unwrap_or_default()).collect();
-    let code = code.join("\n");
+/// The modules referenced through `crate::`.
+fn imports(code: &str, modules: &BTreeSet<&str>) -> BTreeSet<String> {
     let mut found = BTreeSet::new();
     for tree in code.split("crate::").skip(1) {
-        parse_use_tree(tree, None, &mut |folder, word| {
-            let module = format!("{folder}/{word}");
+        parse_use_tree(tree, None, &mut |directory, word| {
+            let module = format!("{directory}/{word}");
             if modules.contains(module.as_str()) {
                 found.insert(module);
-            } else if modules.contains(folder) {
-                found.insert(folder.to_owned());
+            } else if modules.contains(directory) {
+                found.insert(directory.to_owned());
             }
         });
     }
@@ -108,23 +131,22 @@ fn imports(text: &str, modules: &BTreeSet<&str>) -> BTreeSet<String> {
 /// remaining text.
 fn parse_use_tree<'t>(
     text: &'t str,
-    folder: Option<&'t str>,
+    directory: Option<&'t str>,
     on_path: &mut impl FnMut(&'t str, &'t str),
 ) -> &'t str {
     let text = text.trim_start();
     if let Some(mut group) = text.strip_prefix('{') {
         while !group.trim_start().starts_with('}') && !group.is_empty() {
-            let rest = parse_use_tree(group, folder, &mut *on_path);
+            let rest = parse_use_tree(group, directory, &mut *on_path);
             group = rest.strip_prefix(',').unwrap_or(rest);
         }
         return group.trim_start().strip_prefix('}').unwrap_or_default().trim_start();
     }
-    let end = text.find(|c: char| !c.is_ascii_alphanumeric() && c != '_').unwrap_or(text.len());
-    let (word, rest) = text.split_at(end);
-    match (folder, rest.strip_prefix("::")) {
+    let (word, rest) = text.split_at(first_word(text).len());
+    match (directory, rest.strip_prefix("::")) {
         (None, Some(rest)) => return parse_use_tree(rest, Some(word), on_path),
         (None, None) => on_path(word, ""),
-        (Some(folder), _) => on_path(folder, word),
+        (Some(directory), _) => on_path(directory, word),
     }
     skip_path(rest)
 }
@@ -158,7 +180,8 @@ mod tests {
             file("run.rs", "//! A.\nuse crate::node::Node;\n"),
             file("platform/clock.rs", "//! A.\n"),
             file("node/mod.rs", "//! A.\nuse crate::platform::clock;\n"),
-            file("node/live.rs", "//! A.\n"),
+            file("node/live.rs", "//! See crate::cluster.\npub struct Live;\n"),
+            file("cluster/mod.rs", "//! A.\nimpl Live {\n    pub fn refresh(&self) {}\n}\n"),
             file("proxy/relay.rs", "//! A.\nuse crate::node::{Node, live::Live};\n"),
             file(path, code),
         ]
@@ -168,28 +191,26 @@ mod tests {
     fn new_upward_import_is_rejected() {
         let planted = "//! A.\nuse crate::platform::clock;\nuse crate::node::Node;\n";
         let planted = sources("services/acl/draft.rs", planted);
-        let errors = check(&planted, "");
+        let errors = check(&planted);
         assert_eq!(errors.len(), 1, "{errors:?}");
-        assert!(errors[0].contains("services/acl -> node runs up"), "{errors:?}");
-        assert_eq!(check(&planted, "services/acl -> node: so far\n"), [""; 0]);
+        assert!(errors[0].contains("services/acl -> node points up"), "{errors:?}");
     }
 
     #[test]
-    fn unused_or_unexplained_entry_is_rejected() {
-        let fine = "//! See crate::node::Node.\nuse crate::platform::clock;\n";
-        let fine = sources("services/acl/mod.rs", fine);
-        assert_eq!(check(&fine, "# nothing\n"), [""; 0]);
-        assert_eq!(check(&fine, "services/acl -> node: so far\n").len(), 1);
-        let planted = sources("services/acl/mod.rs", "//! A.\nuse crate::node::Node;\n");
-        assert_eq!(check(&planted, "services/acl -> node\n").len(), 2);
+    fn call_of_a_method_from_a_higher_layer_is_rejected() {
+        let errors = |caller| check(&sources(caller, "fn a(live: &Live) { live.refresh(); }"));
+        assert_eq!(errors("settings/mod.rs"), [""; 0]);
+        let upward = errors("execution/batch.rs");
+        assert_eq!(upward.len(), 1, "{upward:?}");
+        assert!(upward[0].starts_with("execution/batch -> cluster::refresh "), "{upward:?}");
     }
 
     #[test]
-    fn only_the_top_folder_decides_the_layer() {
+    fn only_the_top_directory_decides_the_layer() {
         let code = "//! A.\nuse crate::proxy::relay;\n";
-        let errors = check(&sources("services/acl/commands.rs", code), "");
+        let errors = check(&sources("services/acl/commands.rs", code));
         assert_eq!(errors.len(), 1, "{errors:?}");
-        assert!(errors[0].contains("services/acl -> proxy/relay runs up"), "{errors:?}");
+        assert!(errors[0].contains("services/acl -> proxy/relay points up"), "{errors:?}");
     }
 
     #[test]
@@ -197,8 +218,9 @@ mod tests {
         let code = "//! A.\nuse crate::{platform::clock, node::{live::{Live, A}, Node}, \
                     proxy::relay, VERSION};\nfn a() { crate::node::live::b(); }\n\
                     #[cfg(test)]\nmod tests {\n    use crate::run;\n}\n";
-        let found: Vec<String> =
-            upward_imports(&sources("services/acl/mod.rs", code)).into_iter().collect();
+        let files = sources("services/acl/mod.rs", code);
+        let sources: Vec<_> = files.iter().filter_map(source_of).collect();
+        let found = Vec::from_iter(upward_imports(&sources));
         let wanted = ["node", "node/live", "proxy/relay"];
         assert_eq!(found, wanted.map(|to| format!("services/acl -> {to}")));
     }

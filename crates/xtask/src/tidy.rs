@@ -49,8 +49,7 @@ pub(crate) fn tidy() -> Result<(), String> {
     errors.extend(missing_rule_functions(&rules, &sources));
     let list = fs::read_to_string(root().join(functions::ALLOWLIST)).unwrap_or_default();
     errors.extend(functions::check(&sources, &list));
-    let list = fs::read_to_string(root().join(layers::ALLOWLIST)).unwrap_or_default();
-    errors.extend(layers::check(&sources, &list));
+    errors.extend(layers::check(&sources));
     for folder in ["crates", "proto", "tests", "bench", "scripts", "docs"] {
         let texts = files(folder, &[".rs", ".py", ".js", ".sh", ".proto", ".toml", ".md"])?;
         errors.extend(texts.iter().flat_map(unfinished_markers));

@@ -24,7 +24,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::execution::call::{CommandResult, NodeCall};
 use crate::node::Node;
-pub use migrating::{MigrationGate, requested_kind};
+pub use migrating::requested_kind;
 
 /// Timeout for covering all slots. Longer than a failover takes.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(15);

@@ -20,7 +20,7 @@ use slotward_node_base::services::held_replies::HeldReplies;
 use slotward_proxy::Rejection;
 use slotward_resp::decode_value;
 use slotward_topology::Member;
-use slotward_types::{Epoch, Millis, ReplOffset, Slot};
+use slotward_types::{Epoch, Millis, ReplOffset};
 
 use crate::execution::conn::{CloseReason, Conn};
 use crate::execution::successor_lag::SuccessorLag;
@@ -156,37 +156,6 @@ impl InSync {
     }
 }
 
-/// The log offset of each slot's last change, which replies about that slot depend on.
-pub(crate) struct SlotOffsets {
-    per_slot: Box<[AtomicU64]>,
-    /// The offset of the last multi-slot change, or the initial offset.
-    global: AtomicU64,
-}
-
-impl SlotOffsets {
-    /// Initializes every slot to `end`.
-    pub(crate) fn new(end: ReplOffset) -> SlotOffsets {
-        let per_slot = (0..Slot::COUNT).map(|_| AtomicU64::new(0)).collect();
-        SlotOffsets { per_slot, global: AtomicU64::new(end.0) }
-    }
-
-    /// Records a change. Call with the affected slots locked.
-    #[inline]
-    pub(crate) fn record(&self, slot: Option<Slot>, end: ReplOffset) {
-        match slot {
-            Some(slot) => self.per_slot[slot.index()].store(end.0, Ordering::Relaxed),
-            None => drop(self.global.fetch_max(end.0, Ordering::Relaxed)),
-        }
-    }
-
-    /// The offset that a reply produced under this slot's lock depends on.
-    #[inline]
-    pub(crate) fn get(&self, slot: Slot) -> ReplOffset {
-        let per_slot = self.per_slot[slot.index()].load(Ordering::Relaxed);
-        ReplOffset(per_slot.max(self.global.load(Ordering::Relaxed)))
-    }
-}
-
 impl Conn {
     /// Sets the connection's `CLIENT WRITE-ACKS` mode.
     pub fn set_write_acks(&mut self, node: &Node, acks: WriteAcks) {
@@ -319,15 +288,5 @@ mod tests {
         let want = format!("{error}-WRONGTYPE x\r\n>1\r\n+m\r\n{error}{error}");
         assert_eq!(replace_with_errors(replies), Some(want.into_bytes()));
         assert_eq!(replace_with_errors(b"+half"), None);
-    }
-
-    #[test]
-    fn slot_offset_includes_multi_slot_changes() {
-        let ends = SlotOffsets::new(ReplOffset(5));
-        let [a, b] = [1, 2].map(|slot| Slot::new(slot).expect("there is one"));
-        ends.record(Some(a), ReplOffset(9));
-        assert_eq!((ends.get(a), ends.get(b)), (ReplOffset(9), ReplOffset(5)));
-        ends.record(None, ReplOffset(12));
-        assert_eq!((ends.get(a), ends.get(b)), (ReplOffset(12), ReplOffset(12)));
     }
 }

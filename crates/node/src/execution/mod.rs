@@ -3,6 +3,7 @@
 pub mod acl;
 mod active;
 pub mod admission;
+mod aof_release;
 pub mod apply;
 pub mod audit;
 pub mod backpressure;
@@ -35,6 +36,7 @@ pub(crate) mod renamed;
 pub mod replayed;
 pub mod replica_expiry;
 mod replica_lag;
+pub mod replicaof;
 mod replies;
 mod routing;
 pub mod rows;

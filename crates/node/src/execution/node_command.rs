@@ -120,9 +120,8 @@ async fn run_exclusive(
             Err(busy) => return batch.context().reject(request.id, busy).is_done(),
         }
         let Some(change) = batch.conn.cluster_change.take() else { return true };
-        let control =
-            node.cluster.control.get().expect("a cluster change requires the control plane");
-        let Err(refusal) = control.change_for(&batch.conn.client, *change).await else {
+        let Err(refusal) = node.cluster.control.change_for(&batch.conn.client, *change).await
+        else {
             return true;
         };
         batch.scratch.reply.truncate(reply_start);

@@ -1,15 +1,20 @@
 //! Slot routing: serve locally, redirect or refuse.
 
-use slotward_commands::{CmdError, Flags};
+use slotward_commands::{CmdError, CommandId, Flags};
+use slotward_keyspace::{Db, Locked};
 use slotward_node_base::platform::clock;
+use slotward_resp::Args;
 use slotward_topology::{ClusterDown, Route, SlotMap};
 use slotward_types::Slot;
 
 use crate::execution::context::ExecutionContext;
+use crate::state::open_slots::OpenSlotState;
 
 /// The error for writes while the cluster is down but reads are allowed.
 const CLUSTER_DOWN_READ_ONLY: &str =
     "CLUSTERDOWN The cluster is down and only accepts read commands";
+/// The error for keys that are split between the source and the target.
+const TRY_AGAIN: &str = "TRYAGAIN Multiple keys request during rehashing of slot";
 
 impl ExecutionContext<'_> {
     /// Slow path for a slot outside the served set. Allows the command, or returns a redirect or
@@ -71,5 +76,150 @@ impl ExecutionContext<'_> {
             }
             _ => Ok(()),
         }
+    }
+
+    /// Routes a command on a slot outside the fast path. Returns the client's error if it may not
+    /// run here.
+    #[cold]
+    pub(crate) fn route_command(
+        &mut self,
+        id: CommandId,
+        argv: Args<'_>,
+        flags: Flags,
+        slot: Slot,
+        locked: &mut Locked<'static>,
+    ) -> Result<(), CmdError> {
+        let is_asking = std::mem::take(&mut self.conn.asking);
+        self.route_keys(self.keys_of(id, argv), flags, is_asking, slot, locked)
+    }
+
+    /// Routes a node-level command. The one that writes keys (`MIGRATE`) may run on either side of
+    /// an open slot: `redis-cli --cluster fix` sends imported keys back.
+    pub(crate) fn route_node_command(
+        &mut self,
+        slots: &[Slot],
+        flags: Flags,
+    ) -> Result<(), CmdError> {
+        match *slots {
+            [slot]
+                if flags.contains(Flags::WRITE) && self.node.cluster.open_slots.is_open(slot) =>
+            {
+                Ok(())
+            }
+            // `WATCH` after an `ASK` redirect.
+            [slot]
+                if self.conn.asking
+                    && flags.contains(Flags::NOT_QUEUED)
+                    && self.node.cluster.open_slots.is_open(slot) =>
+            {
+                self.conn.asking = false;
+                Ok(())
+            }
+            _ => self.route_all(slots, flags),
+        }
+    }
+
+    /// Routes a command being queued in a transaction. Does not wait for the slot's lock, since
+    /// `EXEC` rechecks all keys.
+    pub(crate) fn route_queued(
+        &mut self,
+        id: CommandId,
+        argv: Args<'_>,
+        flags: Flags,
+        slots: &[Slot],
+    ) -> Result<(), CmdError> {
+        match *slots {
+            [slot]
+                if !self.node.cluster.served_slots.contains(slot)
+                    && self.node.cluster.open_slots.is_open(slot) =>
+            {
+                let Some(guard) = self.node.keyspace.try_lock(slot) else { return Ok(()) };
+                let keys = self.keys_of(id, argv);
+                let is_asking = self.conn.asking;
+                self.route_keys(keys, flags, is_asking, slot, &mut Locked::from(guard))
+            }
+            _ => self.route_all(slots, flags),
+        }
+    }
+
+    /// Routes all commands of a transaction, under the locks of their slots.
+    pub(crate) fn route_transaction<'a>(
+        &mut self,
+        queue: impl Iterator<Item = (CommandId, Args<'a>)>,
+        slots: &[Slot],
+        flags: Flags,
+        locked: &mut Locked<'static>,
+    ) -> Result<(), CmdError> {
+        let is_asking = std::mem::take(&mut self.conn.asking);
+        match *slots {
+            [slot] if !self.node.cluster.served_slots.contains(slot) => {
+                let keys = queue.flat_map(|(id, argv)| self.keys_of(id, argv)).collect();
+                self.route_keys(keys, flags, is_asking, slot, locked)
+            }
+            _ => self.route_all(slots, flags),
+        }
+    }
+
+    /// Checks whether a command or transaction may access these keys in a slot outside the fast
+    /// path.
+    fn route_keys(
+        &mut self,
+        mut keys: Vec<&[u8]>,
+        flags: Flags,
+        is_asking: bool,
+        slot: Slot,
+        locked: &mut Locked<'static>,
+    ) -> Result<(), CmdError> {
+        let Some(open) = self.node.cluster.open_slots.get(slot) else {
+            return self.route(slot, flags);
+        };
+        keys.sort_unstable();
+        keys.dedup();
+        let node = self.node;
+        let admission = self.admission;
+        let limits = &admission.live.data.limits;
+        let mut db = Db::new(
+            node.keyspace,
+            locked,
+            self.conn.db,
+            admission.now,
+            admission.expiry_policy,
+            limits,
+        );
+        let exists = |key: &&&[u8]| {
+            db.expires_at(&node.keyspace.key(key)).is_some()
+                || node.cluster.open_slots.in_flight.lock().contains(&(self.conn.db, key.to_vec()))
+        };
+        let found = keys.iter().filter(exists).count();
+        let is_asking = is_asking || flags.contains(Flags::ASKING);
+        if found == 0 && matches!(open, OpenSlotState::Migrating(_)) && self.conn.awaits_in_sync {
+            // `ASK` implies that the keys have migrated. A successor that still had them would undo
+            // the client's next write.
+            self.conn.pin_role_in_slot(admission.role);
+            self.conn.depend_on_log(Some(node.replication.slot_offset(slot)));
+        }
+        match open {
+            // Missing keys have either migrated or do not exist. New keys are created on the target
+            // too, so that the source only ever runs out of them.
+            OpenSlotState::Migrating(to) if found == 0 && !keys.is_empty() => {
+                let map = node.cluster.slot_map.load();
+                let target = map.topology().nodes.get(&to).ok_or(CmdError::text(TRY_AGAIN))?;
+                let client = self.conn.client.viewpoint(&admission.live.settings);
+                Err(CmdError::Other(Route::ask(slot, target, &client).into()))
+            }
+            // Without `ASKING`, the client has not been to the owner, which may still have the
+            // keys.
+            OpenSlotState::Importing(_) if !is_asking => self.route(slot, flags),
+            // The missing keys may be on the other node, so neither can run the command.
+            _ if found < keys.len() && keys.len() > 1 => Err(CmdError::text(TRY_AGAIN)),
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns a command's keys. Extraction errors are left for its handler to report.
+    pub(crate) fn keys_of<'a>(&self, id: CommandId, argv: Args<'a>) -> Vec<&'a [u8]> {
+        let mut indexes = Vec::new();
+        let _ = self.node.commands.registry().key_indexes(id, argv, &mut indexes);
+        indexes.into_iter().filter_map(|index| argv.get(index)).collect()
     }
 }

@@ -1,10 +1,14 @@
 //! Cluster changes requested by clients.
 
+use std::any::Any;
 use std::time::{Duration, Instant};
 
 use slotward_failover::Rejected;
+use slotward_node_base::services::clients::Client;
 use slotward_topology::{MoveId, SharedStateKind, SlotRanges};
 use slotward_types::{NodeId, Slot};
+
+use crate::node::feature::LocalFuture;
 
 /// Timeout and interval for retrying a change after a version conflict.
 const CONFLICT_RETRY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -133,6 +137,16 @@ impl ConflictRetry {
         tokio::time::sleep(CONFLICT_RETRY_INTERVAL).await;
         true
     }
+}
+
+/// What commands need from the node's side of the control plane.
+pub trait ControlPlane: Any + Send + Sync {
+    /// Requests a change on behalf of a client. Returns the simple string reply.
+    fn change_for<'a>(
+        &'a self,
+        client: &'a Client,
+        change: ClusterChange,
+    ) -> LocalFuture<'a, Result<String, ClusterChangeError>>;
 }
 
 #[cfg(test)]

@@ -54,11 +54,11 @@ use slotward_resp::Args;
 use slotward_topology::SlotMap;
 use slotward_types::Slot;
 
-use crate::cluster::control::{SentinelGroup, SentinelLauncher};
 use crate::execution::command_table::CommandTable;
 use crate::execution::in_sync::InSync;
 use crate::execution::script::Scripts;
 use crate::execution::worker::{Inbox, Job, Worker};
+use crate::node::cluster_change::ControlPlane;
 use crate::node::feature::Feature;
 use crate::node::live::{LiveSettings, database_count};
 use crate::node::memory::MemoryState;
@@ -66,7 +66,7 @@ use crate::node::role::{RoleView, RoleWord};
 use crate::node::subsystems::{
     ClusterState, Configuration, Housekeeping, Network, Persistence, Process, Workers,
 };
-use crate::replication::Replication;
+use crate::state::replication::Replication;
 
 /// Timeout for a reply from another node.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -140,24 +140,6 @@ pub struct Node {
 /// Lists the encrypted files in a sentinel's directory.
 pub type SentinelFiles = fn(&Path) -> io::Result<Vec<PathBuf>>;
 
-/// Hooks provided by the process that hosts the node.
-pub struct Host {
-    /// Starts an embedded sentinel. Without it, a node with no configured sentinels cannot `MEET`
-    /// others.
-    pub sentinel: Option<SentinelLauncher>,
-    /// Lists the encrypted files of an embedded sentinel, which need not be running.
-    pub sentinel_files: SentinelFiles,
-    /// Sets the log level.
-    pub set_log_level: fn(&str),
-}
-
-impl Default for Host {
-    /// No embedded sentinel and no log level control.
-    fn default() -> Self {
-        Host { sentinel: None, sentinel_files: |_| Ok(Vec::new()), set_log_level: |_| {} }
-    }
-}
-
 /// Opens listeners with new settings. The server provides these, because it accepts the connections.
 #[derive(Clone, Copy)]
 pub struct Rebind {
@@ -185,10 +167,14 @@ pub struct NodeParams {
     pub seed: [u64; 4],
     /// The initial slot ownership.
     pub slot_map: SlotMap,
-    /// The initial sentinels.
-    pub sentinel_group: Option<SentinelGroup>,
-    /// Hooks of the host process.
-    pub host: Host,
+    /// Whether the node starts with sentinels.
+    pub is_managed: bool,
+    /// The link to the sentinels.
+    pub control: Box<dyn ControlPlane>,
+    /// Lists the encrypted files of an embedded sentinel, which need not be running.
+    pub sentinel_files: SentinelFiles,
+    /// Sets the log level.
+    pub set_log_level: fn(&str),
     /// All commands, including those of the features.
     pub commands: CommandTable,
     /// The features.
@@ -213,9 +199,8 @@ fn new_keyspace(settings: &Settings, seed: u64) -> anyhow::Result<&'static Keysp
 impl Node {
     /// Creates a node that does not serve clients yet.
     pub fn new(params: NodeParams) -> anyhow::Result<Arc<Node>> {
-        let NodeParams { config, commands, seed, host, .. } = params;
+        let NodeParams { config, commands, seed, is_managed, .. } = params;
         let settings = config.settings().clone();
-        let is_managed = params.sentinel_group.is_some();
         // The applier has its own share of all per-thread state.
         let threads = params.workers + 1;
 
@@ -228,10 +213,11 @@ impl Node {
         let run_id = format!("{:016x}{:016x}{:08x}", seed[0], seed[1], seed[2] as u32);
 
         let live = LiveSettings::new(settings.clone(), Machine::read());
-        let replication = Replication::new(&live, is_managed);
+        let replication =
+            Replication::new(live.retention(), is_managed || settings.cluster_enabled);
 
         let node = Node {
-            process: Process::new(run_id, &host),
+            process: Process::new(run_id, params.set_log_level, params.sentinel_files),
             config: Configuration::new(config, params.config_file),
             live: ArcSwap::from_pointee(live),
             keyspace,
@@ -249,12 +235,7 @@ impl Node {
             role: RoleView::new(is_managed),
             replication,
             in_sync: InSync::new(held_replies.clone()),
-            cluster: ClusterState::new(
-                &settings,
-                params.slot_map,
-                params.sentinel_group,
-                host.sentinel,
-            ),
+            cluster: ClusterState::new(&settings, params.slot_map, params.control),
             regions: RegionState::default(),
             verification: Verification::default(),
             persistence: Persistence::new(held_replies.clone()),

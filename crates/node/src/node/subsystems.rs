@@ -23,24 +23,21 @@ use slotward_node_base::services::rollback::Rollbacks;
 use slotward_node_base::services::secret_record::SecretRecord;
 use slotward_node_base::services::stalls::Stalls;
 use slotward_node_base::services::tls::Security;
-use slotward_topology::SlotMap;
+use slotward_topology::{Health, SlotMap};
 use tokio::runtime::Handle;
 
-use super::{Host, Rebind, SentinelFiles};
-use crate::cluster::control::{
-    ControlHandle, SentinelGroup, SentinelHellos, SentinelHost, SentinelLauncher,
-};
-use crate::cluster::moves::Moves;
-use crate::cluster::open_slots::OpenSlots;
+use super::{Rebind, SentinelFiles};
 use crate::execution::expiry::ExpiryState;
 use crate::execution::worker::Inbox;
+use crate::node::cluster_change::ControlPlane;
+use crate::node::directory::Directory;
 use crate::node::role::ServedSlots;
 use crate::node::shutdown::Shutdown;
-use crate::persistence::aof::Aof;
-use crate::persistence::loading::Loading;
-use crate::persistence::saves::Saves;
-
-use crate::node::directory::Directory;
+use crate::state::aof::Aof;
+use crate::state::loading::Loading;
+use crate::state::moves::Moves;
+use crate::state::open_slots::OpenSlots;
+use crate::state::saves::Saves;
 
 /// The process's identity and lifecycle.
 pub struct Process {
@@ -61,12 +58,16 @@ pub struct Process {
 }
 
 impl Process {
-    pub(super) fn new(run_id: String, host: &Host) -> Process {
+    pub(super) fn new(
+        run_id: String,
+        set_log_level: fn(&str),
+        sentinel_files: SentinelFiles,
+    ) -> Process {
         Process {
             started_at: Instant::now(),
             run_id,
-            set_log_level: host.set_log_level,
-            sentinel_files: host.sentinel_files,
+            set_log_level,
+            sentinel_files,
             shutdown: Shutdown::default(),
             timers_paused: AtomicBool::new(false),
             stalls: Stalls::default(),
@@ -84,14 +85,10 @@ pub struct ClusterState {
     pub open_slots: OpenSlots,
     /// Slot moves in progress.
     pub moves: Moves,
-    /// The control plane, once it runs.
-    pub control: OnceLock<ControlHandle>,
-    /// This node's sentinel group. The lock is held while the group changes.
-    pub sentinel_group: tokio::sync::Mutex<Option<SentinelGroup>>,
-    /// The embedded sentinel.
-    pub sentinel_host: SentinelHost,
-    /// Lets the sentinels monitoring this node discover each other.
-    pub sentinel_hellos: SentinelHellos,
+    /// The link to the sentinels.
+    pub(crate) control: Box<dyn ControlPlane>,
+    /// The health of all nodes, as last reported by the sentinels.
+    pub(crate) health: ArcSwap<Health>,
     /// How to reach the other members.
     pub directory: Arc<Directory>,
     /// Whether the sentinels know this run of the process. Until then, it has no role.
@@ -106,18 +103,15 @@ impl ClusterState {
     pub(super) fn new(
         settings: &Settings,
         slot_map: SlotMap,
-        sentinel_group: Option<SentinelGroup>,
-        launcher: Option<SentinelLauncher>,
+        control: Box<dyn ControlPlane>,
     ) -> ClusterState {
         ClusterState {
             slot_map: ArcSwap::from_pointee(slot_map),
             served_slots: ServedSlots::new(!settings.cluster_enabled),
             open_slots: OpenSlots::default(),
             moves: Moves::default(),
-            control: OnceLock::new(),
-            sentinel_group: tokio::sync::Mutex::new(sentinel_group),
-            sentinel_host: SentinelHost::new(launcher),
-            sentinel_hellos: SentinelHellos::default(),
+            control,
+            health: ArcSwap::default(),
             directory: Arc::default(),
             is_registered: AtomicBool::new(false),
             registration_error: Mutex::default(),

@@ -5,8 +5,10 @@ use std::sync::Arc;
 use slotward_config::Config;
 use slotward_topology::{SlotMap, Topology};
 
+use crate::cluster::control::Control;
 use crate::execution::command_table::CommandTable;
-use crate::node::{Host, Node, NodeParams, Rebind};
+use crate::node::{Node, NodeParams, Rebind};
+use crate::settings::shared::apply_from_cluster;
 
 /// The default configuration with these settings.
 pub(crate) fn config(settings: &[(&str, &str)]) -> Config {
@@ -33,8 +35,10 @@ pub(crate) fn node(settings: &[(&str, &str)]) -> Arc<Node> {
         workers: 1,
         seed: [1, 2, 3, 4],
         slot_map: SlotMap::new(Arc::new(Topology::default()), None),
-        sentinel_group: None,
-        host: Host::default(),
+        is_managed: false,
+        control: Box::new(Control::new(None, None, apply_from_cluster)),
+        sentinel_files: |_| Ok(Vec::new()),
+        set_log_level: |_| {},
     };
     Node::new(params).unwrap()
 }

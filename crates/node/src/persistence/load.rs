@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::io::Read;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, Receiver, SyncSender, TrySendError};
 use std::time::Duration;
 
@@ -20,6 +20,7 @@ use smallvec::SmallVec;
 use super::parts::LoadedParts;
 use super::spill::Spill;
 use crate::node::live::LiveSettings;
+use crate::state::loading::LoadProgress;
 
 /// Maximum chunks queued per helper thread.
 const HELPER_QUEUE_CAPACITY: usize = 2;
@@ -40,34 +41,6 @@ pub enum ExpiredKeyPolicy {
     Keep,
     /// Drop expired keys, unless replicas may partially resync from the RDB's position.
     Drop,
-}
-
-/// Progress counters of a load.
-#[derive(Debug, Default)]
-pub struct LoadProgress {
-    /// Bytes read.
-    pub bytes: AtomicU64,
-    /// Keys loaded.
-    pub keys: AtomicU64,
-    /// Keys dropped because they had expired.
-    pub expired_keys: AtomicU64,
-    /// Empty collections skipped.
-    empty_keys: AtomicU64,
-    /// Module values and auxiliary data skipped.
-    module_records: AtomicU64,
-    stopped: AtomicBool,
-}
-
-impl LoadProgress {
-    /// Whether any module data was skipped.
-    pub(crate) fn has_skipped_modules(&self) -> bool {
-        self.module_records.load(Ordering::Relaxed) > 0
-    }
-
-    /// Cancels the load.
-    pub fn stop(&self) {
-        self.stopped.store(true, Ordering::Relaxed);
-    }
 }
 
 /// The contents of an RDB other than its keys.

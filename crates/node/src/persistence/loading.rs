@@ -1,15 +1,13 @@
 //! Loads persisted data at startup. Clients get `LOADING` errors in the meantime.
 
 use std::fs;
-use std::future::Future;
 use std::io::{self, Seek, SeekFrom};
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, UNIX_EPOCH};
+use std::sync::atomic::Ordering;
+use std::time::UNIX_EPOCH;
 
 use anyhow::Context;
-use arc_swap::ArcSwap;
 use slotward_encryption::key_store;
 use slotward_keyspace::{Db, DbIndex, ExpiryPolicy, Locked};
 use slotward_node_base::platform::clock;
@@ -21,114 +19,13 @@ use slotward_types::Slot;
 use tokio::sync::oneshot;
 
 use crate::node::Node;
-use crate::persistence::load::{self, ExpiredKeyPolicy, LoadError, LoadProgress, RdbMetadata};
+use crate::persistence::load::{self, ExpiredKeyPolicy, LoadError, RdbMetadata};
 use crate::persistence::parts::LoadedParts;
 use crate::persistence::{aof, rollback, saves, snapshot};
-
-/// Interval between progress log lines.
-const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
+use crate::state::loading::CurrentLoad;
 
 /// What `rdbchecksum no` writes in place of the checksum at the end of an RDB.
 const NO_CHECKSUM: [u8; 8] = [0; 8];
-
-/// The current or most recent load.
-#[derive(Debug, Default)]
-pub struct Loading {
-    active: AtomicBool,
-    is_data_dropped: AtomicBool,
-    current: ArcSwap<CurrentLoad>,
-}
-
-/// The state of one load.
-#[derive(Debug, Default)]
-pub struct CurrentLoad {
-    /// The start time, in Unix milliseconds.
-    pub started_at_ms: i64,
-    /// Total bytes to read.
-    pub bytes_total: u64,
-    /// Progress counters.
-    pub progress: LoadProgress,
-}
-
-impl CurrentLoad {
-    /// A load of this many bytes that starts now.
-    pub(crate) fn new(bytes_total: u64) -> Arc<CurrentLoad> {
-        let started_at_ms = clock::unix_now().0;
-        Arc::new(CurrentLoad { started_at_ms, bytes_total, progress: LoadProgress::default() })
-    }
-
-    /// The fraction read, from 0 to 1.
-    pub fn fraction_done(&self) -> f64 {
-        let bytes = self.progress.bytes.load(Ordering::Relaxed);
-        (bytes as f64 / self.bytes_total.max(1) as f64).min(1.0)
-    }
-
-    /// Estimated seconds remaining at the average rate so far.
-    pub fn seconds_left(&self) -> u64 {
-        let elapsed = (clock::unix_now().0 - self.started_at_ms).max(0) as f64 / 1000.0;
-        let fraction_done = self.fraction_done();
-        if fraction_done == 0.0 {
-            0
-        } else {
-            (elapsed * (1.0 - fraction_done) / fraction_done) as u64
-        }
-    }
-
-    /// Awaits one step of the load, logging progress periodically.
-    pub(crate) async fn with_progress_log<F: Future>(&self, step: F) -> F::Output {
-        let mut step = std::pin::pin!(step);
-        let mut ticks = tokio::time::interval(PROGRESS_INTERVAL);
-        ticks.tick().await;
-        loop {
-            tokio::select! {
-                outcome = &mut step => return outcome,
-                _ = ticks.tick() => tracing::info!(
-                    keys = self.progress.keys.load(Ordering::Relaxed),
-                    "loading: {:.0} %, about {} s left", self.fraction_done() * 100.0, self.seconds_left()
-                ),
-            }
-        }
-    }
-}
-
-impl Loading {
-    /// Whether a load is in progress.
-    #[inline]
-    pub fn is_active(&self) -> bool {
-        self.active.load(Ordering::Relaxed)
-    }
-
-    /// The current or most recent load.
-    pub fn current(&self) -> Arc<CurrentLoad> {
-        self.current.load_full()
-    }
-
-    /// Starts a load. Clients get `LOADING` until [`Loading::end`].
-    pub fn begin(&self, bytes_total: u64) -> Arc<CurrentLoad> {
-        let current = CurrentLoad::new(bytes_total);
-        self.current.store(current.clone());
-        self.active.store(true, Ordering::Release);
-        current
-    }
-
-    /// Like [`Loading::begin`], for a full sync that has dropped the old data. Call in the barrier.
-    pub(crate) fn begin_without_data(&self, current: Arc<CurrentLoad>) {
-        self.current.store(current);
-        self.is_data_dropped.store(true, Ordering::Release);
-        self.active.store(true, Ordering::Release);
-    }
-
-    /// Whether the keyspace is empty, although the log's position and the files describe data.
-    pub(crate) fn is_data_dropped(&self) -> bool {
-        self.is_data_dropped.load(Ordering::Acquire)
-    }
-
-    /// Marks the load as finished, so that clients are served.
-    pub fn end(&self) {
-        self.is_data_dropped.store(false, Ordering::Release);
-        self.active.store(false, Ordering::Release);
-    }
-}
 
 /// The result of loading an RDB file.
 pub(crate) struct LoadedRdb {
@@ -140,7 +37,7 @@ pub(crate) struct LoadedRdb {
     pub(crate) trailing_bytes: Vec<u8>,
 }
 
-/// Loads the RDB at the start of a file, using all cores. `current` comes from [`Loading::begin`].
+/// Loads the RDB at the start of a file, using all cores. `current` comes from `Loading::begin`.
 pub(crate) async fn load_rdb(
     node: &Arc<Node>,
     file: Box<dyn FileSource>,

@@ -8,7 +8,6 @@ use smallvec::SmallVec;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{RETRY_DELAY_MAX, RETRY_TIMEOUT};
-use crate::cluster::control;
 use crate::node::Node;
 
 /// The master of a non-clustered group, if it is known.
@@ -52,7 +51,7 @@ pub(super) fn reader_for(node: &Node, map: &SlotMap, master: NodeId, client_id: 
         return master;
     };
     let replicas = shard.replicas().filter_map(|id| topology.nodes.get(&id)).filter(|replica| {
-        let health = control::health_of(node, replica.id);
+        let health = node.cluster.health.load().of(replica.id);
         health.liveness == Liveness::Online
             && !health.loading
             && shard.in_sync.members.contains(&replica.member())
@@ -114,7 +113,7 @@ pub fn tick(node: &Node) {
     }
     let map = node.cluster.slot_map.load();
     let failed = map.topology().nodes.keys().copied().filter(|id| {
-        map.me() != Some(*id) && control::health_of(node, *id).liveness == Liveness::Failed
+        map.me() != Some(*id) && node.cluster.health.load().of(*id).liveness == Liveness::Failed
     });
     let is_master = |id| map.topology().shard_of(id).is_some_and(|shard| shard.master.node == id);
     let status = PeerStatus {

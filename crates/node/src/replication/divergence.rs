@@ -6,10 +6,10 @@ use slotward_regions::{Regions, Resync};
 use slotward_replication::{Resume, StreamLimits, StreamParser};
 use slotward_types::ReplOffset;
 
-use super::NO_EPOCH;
 use crate::node::Node;
 use crate::persistence::aof;
 use crate::persistence::rollback::{self, Cause, RollbackWriter};
+use crate::state::replication::NO_EPOCH;
 
 /// Maximum size of a tail copied from the backlog.
 const TAIL_BYTES_MAX: u64 = 256 << 20;

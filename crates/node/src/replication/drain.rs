@@ -11,7 +11,7 @@ use slotward_types::{Millis, ReplOffset};
 use crate::node::Node;
 use crate::node::shutdown::ReplicaCatchUp;
 use crate::replication::UNTIL_RELEASED;
-use crate::replication::replicas::{Replica, ReplicaState};
+use crate::state::replicas::{Replica, ReplicaState};
 
 /// Recheck interval when no acknowledgement arrives.
 const TICK: Duration = Duration::from_millis(100);

@@ -28,9 +28,9 @@ use crate::execution::worker::Worker;
 use crate::node::Node;
 use crate::persistence::load::LoadError;
 use crate::replication::backoff::ReconnectBackoff;
-use crate::replication::link::{LinkPhase, MasterLink, ReplicationTarget, VersionedTarget};
 use crate::replication::stream::{Streaming, progress_ticks};
 use crate::replication::wire::{Wire, repl_timeout};
+use crate::state::master_link::{LinkPhase, MasterLink, ReplicationTarget, VersionedTarget};
 
 /// Interval for keepalives to the master and for timeout checks.
 pub(super) const TICK: Duration = Duration::from_secs(1);

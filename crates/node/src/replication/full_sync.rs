@@ -20,13 +20,13 @@ use tokio::time::Instant;
 
 use super::bulk::RdbReceiver;
 use super::follower::{Follower, LinkError};
-use super::link::LinkPhase;
 use super::load::{self, Chunks, DropRequest, LoadedDataSet, Outcome, RoomMaker};
 use super::load_plan::{LoadPlan, OldData};
 use super::wire::Wire;
 use super::{KEEPALIVE, divergence};
 use crate::persistence::load::LoadError;
-use crate::persistence::loading::CurrentLoad;
+use crate::state::loading::CurrentLoad;
+use crate::state::master_link::LinkPhase;
 
 /// Maximum RDB chunks queued for the loader.
 const LOAD_QUEUE_CAPACITY: usize = 16;

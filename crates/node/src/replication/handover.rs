@@ -4,19 +4,18 @@
 //! `PSYNC FAILOVER`. The replica is promoted only by that request, so there is no split brain.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use parking_lot::Mutex;
 use slotward_commands::{Arg, Arity, CmdError, Command, Flags, Group, Run, parse_integer};
 use slotward_node_base::services::pause::Paused;
-use tokio::sync::Notify;
 
 use crate::execution::call::{CommandResult, Handler, NodeCall, NodeCommand};
+use crate::execution::replicaof::{become_master, replicate_from};
 use crate::node::Node;
 use crate::replication::UNTIL_RELEASED;
-use crate::replication::replicas::{Replica, ReplicaState};
-use crate::replication::unmanaged::{become_master, replicate_from};
+use crate::state::handover::Attempt;
+use crate::state::replicas::{Replica, ReplicaState};
 
 /// The command definition.
 pub const COMMAND: NodeCommand = NodeCommand::new(
@@ -48,59 +47,6 @@ pub const COMMAND: NodeCommand = NodeCommand::new(
 
 /// Recheck interval when no acknowledgement arrives.
 const TICK: Duration = Duration::from_millis(100);
-
-/// The handover in progress, if any. An aborted attempt stays registered until it has resumed
-/// writes, so that it cannot lift the next attempt's pause.
-#[derive(Debug, Default)]
-pub(crate) struct Handover {
-    current: Mutex<Option<Arc<Attempt>>>,
-}
-
-#[derive(Debug, Default)]
-struct Attempt {
-    /// This node follows the new master and is requesting its promotion.
-    is_promoting: AtomicBool,
-    /// The new master has refused.
-    is_refused: AtomicBool,
-    /// Notified when the new master accepts or refuses.
-    reply_notify: Notify,
-    is_aborted: AtomicBool,
-    abort_notify: Notify,
-}
-
-impl Attempt {
-    fn is_aborted(&self) -> bool {
-        self.is_aborted.load(Ordering::Acquire)
-    }
-}
-
-impl Handover {
-    /// The state as shown in `INFO`.
-    pub(crate) fn state_name(&self) -> &'static str {
-        match &*self.current.lock() {
-            None => "no-failover",
-            Some(attempt) if attempt.is_aborted() => "no-failover",
-            Some(attempt) if attempt.is_promoting.load(Ordering::Acquire) => "failover-in-progress",
-            Some(_) => "waiting-for-sync",
-        }
-    }
-
-    /// Whether this node's new master has yet to be promoted.
-    pub(crate) fn is_promoting(&self) -> bool {
-        let current = self.current.lock();
-        current
-            .as_ref()
-            .is_some_and(|it| it.is_promoting.load(Ordering::Acquire) && !it.is_aborted())
-    }
-
-    /// Records the new master's reply.
-    pub(crate) fn on_reply(&self, accepted: bool) {
-        if let Some(attempt) = &*self.current.lock() {
-            attempt.is_refused.store(!accepted, Ordering::Release);
-            attempt.reply_notify.notify_one();
-        }
-    }
-}
 
 /// The arguments of `FAILOVER`.
 #[derive(Debug, Default)]

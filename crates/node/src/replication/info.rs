@@ -6,8 +6,8 @@ use slotward_types::NodeId;
 
 use crate::execution::call::{CommandResult, NodeCall};
 use crate::node::Node;
-use crate::replication::link::LinkPhase;
-use crate::replication::replicas::ReplicaState;
+use crate::state::master_link::LinkPhase;
+use crate::state::replicas::ReplicaState;
 
 /// What Redis reports as `master_replid2` if there is no previous replication ID.
 const NO_ID: &str = "0000000000000000000000000000000000000000";

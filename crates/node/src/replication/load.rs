@@ -13,12 +13,10 @@ use tokio::sync::oneshot;
 
 use crate::node::Node;
 use crate::node::live::LiveSettings;
-use crate::persistence::load::{
-    self, ExpiredKeyPolicy, LoadError, LoadProgress, RdbMetadata, STREAM_DB_AUX,
-};
-use crate::persistence::loading::CurrentLoad;
+use crate::persistence::load::{self, ExpiredKeyPolicy, LoadError, RdbMetadata, STREAM_DB_AUX};
 use crate::persistence::parts::LoadedParts;
 use crate::replication::spool_file;
+use crate::state::loading::{CurrentLoad, LoadProgress};
 
 /// Number of loader threads. Few, because the old data is still being served.
 const THREADS: usize = 2;

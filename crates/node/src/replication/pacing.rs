@@ -3,51 +3,17 @@
 //! A limit counts only while its replica makes progress, so a dead replica cannot stop the master.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use slotward_node_base::platform::clock;
 use slotward_replication::{Pacer, PacerLimits};
-use slotward_types::{Millis, ReplOffset};
+use slotward_types::ReplOffset;
 
-use super::replicas::Replica;
 use crate::node::Node;
+use crate::state::replicas::{IGNORED_AFTER, NO_LIMIT, Replica};
 
-/// A replica that has made no progress for this long delays a reply only briefly.
-const SILENT_AFTER: Millis = Millis(500);
-/// After this long, it is ignored. Redis reports its progress once a second.
-const IGNORED_AFTER: Millis = Millis(2000);
 const SYNC_UPDATE_INTERVAL: Duration = Duration::from_millis(20);
-const NO_LIMIT: u64 = u64::MAX;
-
-/// One replica's limit on writers.
-#[derive(Debug)]
-pub(super) struct WriteLimit {
-    offset: AtomicU64,
-    /// The time of the replica's last progress, on the monotonic clock.
-    progress_at: AtomicU64,
-}
-
-impl WriteLimit {
-    pub(super) fn new() -> WriteLimit {
-        WriteLimit { offset: AtomicU64::new(NO_LIMIT), progress_at: AtomicU64::new(0) }
-    }
-
-    pub(super) fn record_progress(&self) {
-        self.progress_at.store(clock::boot_now().0, Ordering::Relaxed);
-    }
-
-    fn silence(&self, now: Millis) -> Millis {
-        now.since(Millis(self.progress_at.load(Ordering::Relaxed)))
-    }
-
-    /// The limit, unless the replica is ignored. A writer that has already waited for a while also
-    /// ignores a replica that is silent.
-    pub(super) fn get(&self, now: Millis, has_waited: bool) -> u64 {
-        let silence_max = if has_waited { SILENT_AFTER } else { IGNORED_AFTER };
-        if self.silence(now) < silence_max { self.offset.load(Ordering::Relaxed) } else { NO_LIMIT }
-    }
-}
 
 /// Whether writers slow down for this replica. They never do for a backup or a migration.
 fn is_paced(node: &Node, replica: &Replica) -> bool {

@@ -33,9 +33,10 @@ use crate::node::Node;
 use crate::persistence::snapshot::PreparedSnapshot;
 use crate::replication::bulk::RdbSender;
 use crate::replication::pacing::{StreamPacer, pace_full_sync};
-use crate::replication::replicas::{Replica, ReplicaState};
-use crate::replication::snapshot::{Chunk, RdbBody, StartedSnapshot, new_eof_mark};
+use crate::replication::snapshot::new_eof_mark;
 use crate::replication::{INDEXING_OPTION, KEEPALIVE};
+use crate::state::full_syncs::{Chunk, RdbBody, StartedSnapshot};
+use crate::state::replicas::{Replica, ReplicaState};
 
 /// Maximum log bytes copied and written at a time.
 const CHUNK_BYTES: usize = 256 << 10;
@@ -100,7 +101,7 @@ pub async fn serve(detached: Rc<DetachedConnection>, request: SyncRequest) {
     let node = detached.worker.node.clone();
     let peer = detached.handshake.as_deref().cloned().unwrap_or_default();
     detached.client.set_flag(mark::REPLICA, true);
-    let replica = node.replication.replicas.register(&detached, peer, request.psync);
+    let replica = node.replication.replicas.register(&detached.client, peer, request.psync);
     tracing::info!(
         replica = replica.ip,
         port = replica.peer.listening_port,
@@ -262,7 +263,8 @@ impl Session {
             return self.sync_without_keys().await;
         }
         let replica = self.replica.clone();
-        let mut started = std::pin::pin!(node.replication.full_syncs.join(&node, &replica.peer));
+        let mut started =
+            std::pin::pin!(node.replication.full_syncs.join_next(&node, &replica.peer));
         let started = self.keep_alive_until(started.as_mut()).await?;
         let started = started.map_err(|error| SessionError::Snapshot(error.to_string()))?;
         self.send_fullresync(&started.point).await?;

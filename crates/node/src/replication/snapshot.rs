@@ -8,7 +8,6 @@ use std::io::{self, Read};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use parking_lot::Mutex;
 use slotward_encryption::{SpoolFile, key_store};
 use slotward_node_base::platform::clock;
 use slotward_node_base::platform::random::{random_bytes, random_id};
@@ -17,7 +16,9 @@ use slotward_replication::{LogReader, Peer, StreamPoint};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::node::Node;
-use crate::persistence::snapshot::{PreparedSnapshot, Pressure, Progress, Snapshot};
+use crate::persistence::snapshot::{PreparedSnapshot, Pressure, Snapshot};
+use crate::state::full_syncs::{Chunk, FullSyncs, RdbBody, Spool, StartedSnapshot, WaitingReplica};
+use crate::state::saves::Progress;
 
 /// Chunks queued per replica before the snapshot thread blocks.
 const QUEUED_CHUNKS_MAX: usize = 8;
@@ -32,55 +33,12 @@ const DEFAULT_DELAY_S: u64 = 5;
 /// Poll interval during the delay.
 const DELAY_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// An RDB chunk, or the error that ended the snapshot.
-pub(super) type Chunk = Result<Arc<Vec<u8>>, String>;
-/// The whole data set in a file, and its length.
-type Spool = Result<(Arc<SpoolFile>, u64), String>;
-
-/// The transfer mode of a replica's RDB.
-pub(crate) enum RdbBody {
-    /// Streamed as it is generated, and terminated by a marker.
-    Streamed {
-        /// The random EOF marker.
-        mark: [u8; 40],
-        /// The RDB chunks.
-        chunks: mpsc::Receiver<Chunk>,
-    },
-    /// Spooled to a file, and sent once complete.
-    Spooled(oneshot::Receiver<Spool>),
-}
-
-/// A snapshot that has begun.
-pub(crate) struct StartedSnapshot {
-    /// The snapshot's position in the stream.
-    pub(crate) point: StreamPoint,
-    /// Reads the log from that position.
-    pub(crate) reader: LogReader,
-    /// The data set.
-    pub(crate) body: RdbBody,
-}
-
-struct WaitingReplica {
-    supports_eof: bool,
-    /// `None` for that of `rdb-dialect`.
-    dialect: Option<Dialect>,
-    start_tx: oneshot::Sender<StartedSnapshot>,
-}
-
-/// Replicas that wait for the next snapshot.
-#[derive(Default)]
-pub(crate) struct FullSyncs {
-    waiting: Mutex<Vec<WaitingReplica>>,
-    /// Snapshots in progress.
-    running: Mutex<Vec<Arc<Progress>>>,
-}
-
 impl FullSyncs {
     /// Waits for the next snapshot, shared with other waiting replicas.
     ///
     /// # Errors
     /// If the snapshot could not be started.
-    pub(crate) async fn join(
+    pub(crate) async fn join_next(
         &self,
         node: &Arc<Node>,
         peer: &Peer,
@@ -106,27 +64,6 @@ impl FullSyncs {
             node.spawn_on_applier(move |_| start_shared_snapshot(task_node));
         }
         started.await
-    }
-
-    /// Whether a snapshot for replicas is being made.
-    pub(crate) fn is_running(&self) -> bool {
-        !self.running.lock().is_empty()
-    }
-
-    /// Cancels all running snapshots.
-    pub(super) fn stop(&self) {
-        self.running.lock().iter().for_each(|progress| progress.stop());
-    }
-
-    /// Whether a waiting replica needs a spooled RDB. As in Redis, such a snapshot starts
-    /// immediately: old tools expect the reply header without delay.
-    fn needs_spool(&self) -> bool {
-        self.waiting.lock().iter().any(|waiting| !waiting.supports_eof)
-    }
-
-    /// Number of connected replicas waiting for the next snapshot.
-    fn waiting_count(&self) -> usize {
-        self.waiting.lock().iter().filter(|waiting| !waiting.start_tx.is_closed()).count()
     }
 }
 

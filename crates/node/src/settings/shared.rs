@@ -18,6 +18,7 @@ use tokio::sync::oneshot;
 use crate::cluster::control::{self, update_shared_state};
 use crate::execution::worker::Worker;
 use crate::node::Node;
+use crate::node::feature::LocalFuture;
 
 /// Returns the version and contents of the shared settings in this node's topology.
 pub fn current(node: &Node) -> (u64, SharedSettings) {
@@ -78,7 +79,7 @@ pub fn update_secrets(node: &Node, client: &Arc<Client>, pairs: &[(&str, &str)])
 }
 
 /// Applies the shared settings, which override local settings.
-pub(crate) async fn apply_from_cluster(node: &Arc<Node>, shared_state: SharedState) {
+pub fn apply_from_cluster(node: &Arc<Node>, shared_state: SharedState) -> LocalFuture<'_, ()> {
     let (sender, receiver) = oneshot::channel();
     node.spawn_on_applier(move |worker| async move {
         let path = path(&worker.node.live.load().settings);
@@ -92,7 +93,9 @@ pub(crate) async fn apply_from_cluster(node: &Arc<Node>, shared_state: SharedSta
         let _ignored = sender.send(());
         worker.node.record_secrets().await;
     });
-    let _ended = receiver.await;
+    Box::pin(async {
+        let _ended = receiver.await;
+    })
 }
 
 fn apply_shared(worker: &Rc<Worker>, shared: &SharedSettings) {

@@ -10,7 +10,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use arc_swap::ArcSwap;
 use slotward_config::SentinelAddress;
 use slotward_encryption::key_store;
 use slotward_failover::{
@@ -28,16 +27,15 @@ use slotward_types::{Epoch, Incarnation, Millis, ReplOffset};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 
-use super::changes;
 use super::emptied::EmptyShardTracker;
 use super::orders::{self, DataPlaneControl, Order};
 use super::orphans::Orphans;
 use super::proposals::{can_commit, propose_with_retry};
-use super::replacement;
 use super::state_file::StateFile;
 use super::streams::{self, Proposal, Sentinel, Stream};
 use super::{
-    ClusterChange, ClusterChangeError, NO_REQUESTER, SentinelGroup, release, topology_file,
+    ClusterChange, ClusterChangeError, NO_REQUESTER, SentinelGroup, changes, release, replacement,
+    topology_file,
 };
 use crate::node::Node;
 use crate::persistence::disk_monitor;
@@ -121,7 +119,6 @@ pub(super) struct AgentParams {
     /// This node's desired registration.
     pub(super) myself: Registration,
     pub(super) sentinels: Vec<Sentinel>,
-    pub(super) health: Arc<ArcSwap<Health>>,
     pub(super) inbox: (mpsc::UnboundedSender<Input>, mpsc::UnboundedReceiver<Input>),
 }
 
@@ -132,7 +129,6 @@ struct Agent {
     sentinels: Vec<Sentinel>,
     /// The task that maintains each sentinel's stream, by address.
     stream_tasks: BTreeMap<Arc<str>, tokio::task::AbortHandle>,
-    health: Arc<ArcSwap<Health>>,
     inbox_tx: mpsc::UnboundedSender<Input>,
     streams: BTreeMap<SentinelId, Stream>,
     orders: mpsc::UnboundedSender<Order>,
@@ -170,7 +166,6 @@ pub(super) async fn run(params: AgentParams) {
         config,
         myself,
         sentinels,
-        health,
         inbox: (inbox_tx, inbox),
     } = params;
     let me = file.member();
@@ -203,7 +198,6 @@ pub(super) async fn run(params: AgentParams) {
         myself,
         sentinels: Vec::new(),
         stream_tasks: BTreeMap::new(),
-        health,
         inbox_tx,
         streams: BTreeMap::new(),
         orders,
@@ -313,8 +307,11 @@ impl Agent {
         let settings = &self.node.live.load().settings;
         let Some(topology) = self.machine.topology() else { return };
         if settings.cluster_enabled
-            && let Some(step) =
-                replacement::next_step(self.myself.member.node, topology, &self.health.load())
+            && let Some(step) = replacement::next_step(
+                self.myself.member.node,
+                topology,
+                &self.node.cluster.health.load(),
+            )
             && (topology.shard_of(self.myself.member.node).is_some()
                 || !changes::has_keys(&self.node))
         {
@@ -327,7 +324,7 @@ impl Agent {
         }
         let me = self.myself.member.node;
         let barrier = settings.cluster_migration_barrier as usize;
-        let health = self.health.load();
+        let health = self.node.cluster.health.load();
         let new_owner = || self.empty_shard.migration_target(now, me, topology);
         let new_owner = || new_owner().filter(|_| self.node.cluster.open_slots.is_empty());
         let orphan = self.orphans.migration_target(now, me, topology, &health, barrier);
@@ -433,7 +430,7 @@ impl Agent {
             self.node.cluster.moves.replica_slots.on_sentinel_contact(clock::boot_now());
         }
         if let NodeEvent::FromSentinel(_, ToNode::Health(health)) = &event {
-            let before = self.health.swap(self.adjusted_health(health));
+            let before = self.node.cluster.health.swap(self.adjusted_health(health));
             let has_lost_shard = |health: &Health| {
                 self.machine.topology().is_some_and(|known| known.has_lost_shard(health))
             };

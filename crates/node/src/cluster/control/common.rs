@@ -5,6 +5,7 @@ use slotward_commands::CmdError;
 use slotward_topology::SharedStateKind;
 
 use super::ClusterChange;
+use crate::cluster::control::Control;
 use crate::node::Node;
 use crate::node::cluster_change::ConflictRetry;
 
@@ -19,7 +20,8 @@ pub async fn update_shared_state<T>(
     kind: SharedStateKind,
     edit: impl Fn() -> Result<(u64, Vec<u8>, T), CmdError>,
 ) -> Result<T, CmdError> {
-    let control = node.cluster.control.get().expect("cluster-wide state requires a control plane");
+    let control =
+        Control::of(node).handle.get().expect("cluster-wide state requires a control plane");
     let attempts = ConflictRetry::begin();
     loop {
         let (version, payload, result) = edit()?;

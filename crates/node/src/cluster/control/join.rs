@@ -38,6 +38,7 @@ use super::streams::{Proposal, Sentinel};
 use super::{
     Authority, ClusterChange, ControlHandle, DIR, NODE_STOPPING, announced_host, registration,
 };
+use crate::cluster::control::Control;
 use crate::execution::script;
 use crate::node::Node;
 
@@ -152,7 +153,7 @@ pub async fn meet(
     port: u16,
     cport: Option<u16>,
 ) -> Result<String, String> {
-    let control = node.cluster.control.get().ok_or(NODE_STOPPING)?;
+    let control = Control::of(node).handle.get().ok_or(NODE_STOPPING)?;
     super::encrypted::check_meet(node, &host, port).await?;
     let change = ClusterChange::Meet { host: host.clone(), port, cport };
     // This fails if the sentinels cannot reach each other. Fall back to the full handshake.
@@ -242,7 +243,7 @@ async fn join_with(
     port: u16,
     cport: Option<u16>,
 ) -> Result<JoinOutcome, JoinError> {
-    let mut own_group = node.cluster.sentinel_group.lock().await;
+    let mut own_group = Control::of(node).sentinel_group.lock().await;
     let use_tls = node.live.load().settings.tls_cluster;
     let connecting = timeout(CONNECT_TIMEOUT, node.connect(use_tls, host, port));
     let stream = connecting.await.map_err(std::io::Error::from)??;
@@ -267,7 +268,7 @@ async fn join_with(
     if let Some(bus_port) =
         cport.or_else(|| bus_port.parse().ok()).or_else(|| port.checked_add(10_000))
     {
-        node.cluster.sentinel_host.add_peer_hint(host, bus_port);
+        Control::of(node).sentinel_host.add_peer_hint(host, bus_port);
     }
     let map = node.cluster.slot_map.load();
     let known = id.parse().ok().and_then(|id: NodeId| map.topology().nodes.get(&id));
@@ -304,7 +305,7 @@ pub async fn on_meet(
     if !node.is_cluster() {
         return Err("ERR This instance has cluster support disabled".to_owned());
     }
-    let mut own_group = timeout(LOCK_TIMEOUT, node.cluster.sentinel_group.lock())
+    let mut own_group = timeout(LOCK_TIMEOUT, Control::of(node).sentinel_group.lock())
         .await
         .map_err(|_| known_error::JOINING.to_owned())?;
     match (&*own_group, peer_group) {
@@ -328,7 +329,7 @@ async fn bootstrap_group(
 ) -> Result<(), String> {
     let settings = node.live.load().settings.clone();
     let peer = SentinelAddress { host: own_ip.to_owned(), port: 1, grpc_port: 1 };
-    let mut voters = node.cluster.sentinel_host.voters.subscribe();
+    let mut voters = Control::of(node).sentinel_host.voters.subscribe();
     spawn_sentinel(node, announced_host(&settings, "", &[peer]), Vec::new()).await?;
     let result = timeout(BOOTSTRAP_TIMEOUT, voters.wait_for(Option::is_some)).await;
     let (group, voters) =
@@ -388,18 +389,17 @@ fn start_sentinel(
     seeds: Vec<SentinelAddress>,
 ) -> anyhow::Result<()> {
     let settings = node.live.load().settings.clone();
-    let mut running = node.cluster.sentinel_host.running.lock();
+    let mut running = Control::of(node).sentinel_host.running.lock();
     if running.is_some() {
         return Ok(());
     }
-    let start = node
-        .cluster
+    let start = Control::of(node)
         .sentinel_host
         .launcher
         .as_ref()
         .context("this build has no embedded sentinel")?;
     let port = settings.own_port();
-    let voters = node.cluster.sentinel_host.voters.clone();
+    let voters = Control::of(node).sentinel_host.voters.clone();
     let config = EmbeddedSentinelConfig {
         dir: Path::new(DIR).join(format!("slotward-sentinel-{port}")),
         host,
@@ -413,7 +413,7 @@ fn start_sentinel(
             voters.send_replace(Some((group.to_owned(), members.to_vec())));
         }),
     };
-    drop(node.cluster.sentinel_host.reserved_port.lock().take());
+    drop(Control::of(node).sentinel_host.reserved_port.lock().take());
     *running = Some(start(&settings, config)?);
     let task_node = Arc::clone(node);
     node.spawn_on(0, move |_| follow_voters(task_node));
@@ -422,11 +422,11 @@ fn start_sentinel(
 
 /// Keeps the node connected to the current voters.
 async fn follow_voters(node: Arc<Node>) {
-    let mut voters = node.cluster.sentinel_host.voters.subscribe();
+    let mut voters = Control::of(&node).sentinel_host.voters.subscribe();
     voters.mark_changed();
     while voters.changed().await.is_ok() {
         let Some((group, members)) = voters.borrow_and_update().clone() else { continue };
-        let mut own_group = node.cluster.sentinel_group.lock().await;
+        let mut own_group = Control::of(&node).sentinel_group.lock().await;
         // Skip during bootstrap, which records the voters itself.
         let Some(known) = own_group.as_ref().filter(|known| known.group == group) else { continue };
         let Ok(next) = SentinelGroup::of_cluster(group, &members) else { continue };
@@ -448,7 +448,7 @@ async fn enter_group(
     own_group: &mut Option<SentinelGroup>,
     sentinel_group: SentinelGroup,
 ) -> Result<(), String> {
-    let control = node.cluster.control.get().ok_or(NODE_STOPPING)?;
+    let control = Control::of(node).handle.get().ok_or(NODE_STOPPING)?;
     let authority = control.authority.load_full();
     let Authority::Local(local) = &*authority else {
         return Err("ERR this node is already managed by sentinels".to_owned());
@@ -499,8 +499,7 @@ async fn transfer_authority(
     node.barrier.run(|| node.pause.hold(Paused::Everything, until)).await;
     node.replication.enter_managed_mode(node).await;
     let file = local.leave().ok_or(NODE_STOPPING)?;
-    let health = control.health.clone();
-    let inbox = super::connect(node, &sentinel_group.sentinels, file, registration, health);
+    let inbox = super::connect(node, &sentinel_group.sentinels, file, registration);
     let inbox = inbox.map_err(|error| format!("ERR cannot connect to the sentinels: {error:#}"))?;
     control.authority.store(Arc::new(Authority::Sentinels(inbox)));
     Ok(())

@@ -19,6 +19,7 @@ mod join;
 mod local;
 mod orders;
 mod orphans;
+mod plane;
 mod proposals;
 mod release;
 mod replacement;
@@ -56,6 +57,7 @@ pub use join::{EmbeddedSentinel, EmbeddedSentinelConfig, GroupCallback, Sentinel
 pub use join::{SentinelHost, bus_info_reply, meet, on_meet};
 use local::LocalAuthority;
 use orders::DataPlaneControl;
+pub use plane::Control;
 pub use release::leave_sentinels;
 pub use sentinel_group::{SentinelGroup, SentinelHellos};
 use slotward_node_base::platform::clock;
@@ -79,7 +81,6 @@ pub const NO_REQUESTER: &str = "";
 pub struct ControlHandle {
     /// Replaced when the node joins a group or leaves its sentinels.
     authority: ArcSwap<Authority>,
-    health: Arc<ArcSwap<Health>>,
     node: Weak<Node>,
 }
 
@@ -171,7 +172,7 @@ pub(crate) fn republish(node: &Node) {
 }
 
 fn send_to_agent(node: &Node, input: Input) {
-    if let Some(control) = node.cluster.control.get() {
+    if let Some(control) = Control::of(node).handle.get() {
         control.send_to_agent(input);
     }
 }
@@ -186,7 +187,7 @@ pub fn shares_functions(node: &Node) -> bool {
 pub fn has_sentinels(node: &Node) -> bool {
     let is_managed =
         |control: &ControlHandle| matches!(**control.authority.load(), Authority::Sentinels(_));
-    node.cluster.control.get().is_some_and(is_managed)
+    Control::of(node).handle.get().is_some_and(is_managed)
 }
 
 /// Returns the sentinels' view of all nodes, as JSON.
@@ -236,12 +237,7 @@ pub async fn rebuild(node: &Node) -> Result<(), String> {
 
 /// Returns the health of all nodes, using local state for whether this master is serving.
 pub fn health(node: &Node) -> Health {
-    let mut health = node
-        .cluster
-        .control
-        .get()
-        .map(|control| Health::clone(&control.health.load()))
-        .unwrap_or_default();
+    let mut health = Health::clone(&node.cluster.health.load());
     let map = node.cluster.slot_map.load();
     let role = node.role.load();
     if let Some(me) = map.me().filter(|_| role.is_managed()) {
@@ -252,11 +248,6 @@ pub fn health(node: &Node) -> Health {
             mastered.is_some_and(|shard| !serves(shard.epoch));
     }
     health
-}
-
-/// One node's health, as last reported by the sentinels.
-pub(crate) fn health_of(node: &Node, id: slotward_types::NodeId) -> slotward_topology::NodeHealth {
-    node.cluster.control.get().map(|control| control.health.load().of(id)).unwrap_or_default()
 }
 
 /// The data directory, which is the process's working directory.
@@ -276,7 +267,7 @@ pub fn sentinel_group(settings: &Settings) -> anyhow::Result<Option<SentinelGrou
 /// Starts the control plane if the node is in cluster mode or has sentinels.
 pub fn start(node: &Arc<Node>) -> anyhow::Result<()> {
     let settings = node.live.load().settings.clone();
-    let sentinel_group = node.cluster.sentinel_group.blocking_lock().clone();
+    let sentinel_group = Control::of(node).sentinel_group.blocking_lock().clone();
     if sentinel_group.is_none() && !settings.cluster_enabled {
         return Ok(());
     }
@@ -293,21 +284,21 @@ fn start_authority(node: &Arc<Node>, sentinel_group: Option<&SentinelGroup>) -> 
     let file = StateFile::open(dir, port, random_node_id()?)?;
     let registration = registration(&settings, file.member(), sentinel_group);
     // A released node that is taken over again already has a handle.
-    let existing = node.cluster.control.get();
-    let health = existing.map_or_else(Arc::default, |control| control.health.clone());
+    let existing = Control::of(node).handle.get();
+
     let authority = match sentinel_group {
         None => {
             let path = dir.join(format!("slotward-topology-{port}.bin"));
             let local = Arc::new(LocalAuthority::start(node, file, path, registration)?);
             if let Some(port) = settings.bus_port().filter(|_| settings.cluster_enabled) {
-                node.cluster.sentinel_host.reserve_port(port);
+                Control::of(node).sentinel_host.reserve_port(port);
             }
             Authority::Local(local)
         }
         Some(sentinel_group) => {
             node.pause.hold(Paused::Everything, clock::boot_now() + STARTUP_PAUSE_MAX);
             let sentinels = &sentinel_group.sentinels;
-            Authority::Sentinels(connect(node, sentinels, file, registration, health.clone())?)
+            Authority::Sentinels(connect(node, sentinels, file, registration)?)
         }
     };
     if let Some(control) = existing {
@@ -315,8 +306,8 @@ fn start_authority(node: &Arc<Node>, sentinel_group: Option<&SentinelGroup>) -> 
         return Ok(());
     }
     let authority = ArcSwap::from_pointee(authority);
-    let handle = ControlHandle { authority, health, node: Arc::downgrade(node) };
-    assert!(node.cluster.control.set(handle).is_ok(), "the control plane starts once");
+    let handle = ControlHandle { authority, node: Arc::downgrade(node) };
+    assert!(Control::of(node).handle.set(handle).is_ok(), "the control plane starts once");
     Ok(())
 }
 
@@ -343,7 +334,7 @@ pub async fn join_sentinels(
     if node.persistence.loading.is_active() {
         return Err("LOADING Redis is loading the dataset in memory".to_owned());
     }
-    let mut own_group = node.cluster.sentinel_group.lock().await;
+    let mut own_group = Control::of(node).sentinel_group.lock().await;
     if let Some(known) = &*own_group {
         if (&known.group, &known.name) != (&sentinel_group.group, &sentinel_group.name) {
             return Err(format!(
@@ -374,7 +365,7 @@ pub async fn join_sentinels(
         tracing::info!(group = %sentinel_group.group, "now managed by the sentinel group");
         node.replication.enter_managed_mode(node).await;
         // Keep the replicated data unchanged until a master is assigned.
-        node.replication.halt(node).await;
+        node.replication.stop_replicating(node).await;
         let task_node = Arc::clone(node);
         let task_group = sentinel_group.clone();
         let begun =
@@ -394,11 +385,11 @@ pub async fn join_sentinels(
 pub(crate) fn on_settings(node: &Arc<Node>, affects_registration: bool) {
     /// Maximum wait for the change to become visible. Enough even for a busy agent.
     const PUBLISH_TIMEOUT: Duration = Duration::from_millis(50);
-    if node.cluster.control.get().is_none() {
+    if Control::of(node).handle.get().is_none() {
         return;
     }
     let (published, published_rx) = std::sync::mpsc::channel();
-    if let Ok(own_group) = node.cluster.sentinel_group.try_lock() {
+    if let Ok(own_group) = Control::of(node).sentinel_group.try_lock() {
         announce(node, own_group.as_ref(), published);
         if affects_registration {
             // The sender is dropped once the change is published.
@@ -408,7 +399,11 @@ pub(crate) fn on_settings(node: &Arc<Node>, affects_registration: bool) {
     }
     let task_node = Arc::clone(node);
     node.spawn_on(0, async move |_| {
-        announce(&task_node, task_node.cluster.sentinel_group.lock().await.as_ref(), published);
+        announce(
+            &task_node,
+            Control::of(&task_node).sentinel_group.lock().await.as_ref(),
+            published,
+        );
     });
 }
 
@@ -417,7 +412,7 @@ fn announce(
     sentinel_group: Option<&SentinelGroup>,
     published: std::sync::mpsc::Sender<()>,
 ) {
-    let (Some(control), live) = (node.cluster.control.get(), node.live.load()) else { return };
+    let (Some(control), live) = (Control::of(node).handle.get(), node.live.load()) else { return };
     match &**control.authority.load() {
         Authority::Sentinels(_) => {
             control.send_to_agent(Input::Announce(sentinel_group.cloned(), published))
@@ -449,7 +444,6 @@ fn connect(
     sentinels: &[SentinelAddress],
     file: StateFile,
     registration: Registration,
-    health: Arc<ArcSwap<Health>>,
 ) -> anyhow::Result<mpsc::UnboundedSender<Input>> {
     let (to_agent, inbox) = mpsc::unbounded_channel();
     let events = to_agent.clone();
@@ -461,7 +455,7 @@ fn connect(
     set_local_host(node, &myself);
     let initial_topology = orders::with_myself(Arc::new(Topology::default()), &myself);
     if node.is_cluster() {
-        node.cluster.moves.start(node, file.member());
+        node.cluster.moves.start_task(node, file.member());
     }
     // A master without a lease serves nothing, as required until the sentinels assign a role.
     node.role.set_role(true, Epoch(0));
@@ -499,8 +493,7 @@ fn connect(
     };
     let node = Arc::clone(node);
     let inbox = (to_agent.clone(), inbox);
-    let params =
-        AgentParams { node, file, topology_path, config, myself, sentinels, health, inbox };
+    let params = AgentParams { node, file, topology_path, config, myself, sentinels, inbox };
     std::thread::Builder::new()
         .name("control".to_owned())
         .spawn(move || {

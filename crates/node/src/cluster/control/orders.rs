@@ -14,16 +14,12 @@ use slotward_types::{Epoch, Millis};
 use tokio::sync::{mpsc, oneshot};
 
 use super::agent::Input;
-use super::{ClusterChangeError, changes, demotion, release};
-use crate::cluster::control;
-use crate::cluster::open_slots;
-use crate::cluster::users;
-use crate::execution::script;
-use crate::execution::{self, blocking};
+use super::{ClusterChangeError, Control, changes, demotion, release};
+use crate::cluster::{control, open_slots, users};
+use crate::execution::{self, blocking, script};
 use crate::node::Node;
 use crate::persistence::rollback;
 use crate::replication::FollowOrder;
-use crate::settings;
 
 /// Maximum time that commands are paused during a master change.
 const PAUSE_MAX: Millis = Millis(1000);
@@ -175,7 +171,7 @@ impl DataPlaneControl {
             }
             Order::Detach => {
                 node.cluster.moves.step_down().await;
-                replication.detach(node).await;
+                replication.leave_shard(node).await;
                 self.set_role(true, Epoch(0));
                 if node.is_cluster() {
                     // The node serves no slots, so split brain is impossible.
@@ -201,7 +197,7 @@ impl DataPlaneControl {
                     () = self.drain_and_release_lease() => {}
                     () = interrupt_scripts(node) => {}
                 }
-                replication.halt(node).await;
+                replication.stop_replicating(node).await;
                 return Some(NodeEvent::Halted(id));
             }
             Order::Release(released) => self.release(released).await,
@@ -230,7 +226,7 @@ impl DataPlaneControl {
         node.cluster.maintenance.set_successor(successor.clone());
         self.set_role(false, order.epoch);
         node.cluster.moves.step_down().await;
-        let end = node.replication.follow(node, order).await;
+        let end = node.replication.follow_master(node, order).await;
         node.end_handover(Some(successor));
         if !before.is_master() || before.epoch() == Epoch(0) {
             return None;
@@ -247,7 +243,7 @@ impl DataPlaneControl {
         match kind {
             SharedStateKind::Functions => script::install_cluster_functions(node, common).await,
             SharedStateKind::Users => users::apply_cluster_users(node, common).await,
-            SharedStateKind::Settings => settings::shared::apply_from_cluster(node, common).await,
+            SharedStateKind::Settings => (Control::of(node).apply_settings)(node, common).await,
             SharedStateKind::Indexes => {
                 let SharedState { version, payload } = common;
                 node.barrier.run(|| node.search.apply_cluster_definitions(version, &payload)).await;

@@ -11,6 +11,7 @@ use tokio::sync::oneshot;
 
 use super::agent::Input;
 use super::{Authority, DIR};
+use crate::cluster::control::Control;
 use crate::node::Node;
 
 /// An unmanaged node's master, from `REPLICAOF` or the settings.
@@ -48,10 +49,10 @@ pub(super) async fn become_unmanaged(node: &Arc<Node>, me: NodeId, released: Rel
     }
     node.cluster.slot_map.store(Arc::new(SlotMap::new(Arc::new(Topology::default()), None)));
     node.replication.leave_managed_mode(node, master).await;
-    if let Some(control) = node.cluster.control.get() {
+    if let Some(control) = Control::of(node).handle.get() {
         control.authority.store(Arc::new(Authority::Unmanaged));
     }
-    *node.cluster.sentinel_group.lock().await = None;
+    *Control::of(node).sentinel_group.lock().await = None;
     crate::execution::blocking::on_role_changed(node);
     node.in_sync.tick();
     node.end_handover(None);
@@ -72,7 +73,7 @@ pub async fn leave_sentinels(node: &Node, master: Option<(String, u16)>) -> Resu
         return Err("ERR a cluster node cannot be released from its sentinels".to_owned());
     }
     let me = node.cluster.slot_map.load().me();
-    let (Some(control), Some(me)) = (node.cluster.control.get(), me) else {
+    let (Some(control), Some(me)) = (Control::of(node).handle.get(), me) else {
         return Err("ERR this node is not managed by sentinels".to_owned());
     };
     let (host, port, master_id) = match master {

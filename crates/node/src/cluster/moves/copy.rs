@@ -18,8 +18,8 @@ use slotward_resp::{encode_command, format_double};
 use slotward_types::{Slot, UnixMillis, slot_of};
 use tokio::sync::mpsc;
 
-use super::reports::Progress;
 use crate::node::Node;
+use crate::state::move_reports::Progress;
 
 /// Target size of one snapshot part.
 const PART_BYTES: usize = 256 << 10;

@@ -9,6 +9,7 @@ use slotward_types::{ReplOffset, Slot};
 
 use crate::node::Node;
 use crate::persistence::{aof, saves};
+use crate::state::aof::Phase;
 
 /// The polling interval while another snapshot is running.
 const SAVE_RETRY: Duration = Duration::from_millis(20);
@@ -48,7 +49,7 @@ pub(super) async fn flush(node: &Arc<Node>, wants_snapshot: bool) -> bool {
     if !node.persistence.aof.is_off() {
         // An AOF without its base cannot be flushed yet, which is no error. Its durable offset
         // stays 0 until it is complete, so the move waits.
-        return node.persistence.aof.phase() == aof::Phase::Starting || aof::flush(node).await;
+        return node.persistence.aof.phase() == Phase::Starting || aof::flush(node).await;
     }
     let role = node.role.load();
     let target = node.replication.offset();

@@ -12,30 +12,30 @@ mod clear;
 pub mod copy;
 pub mod flush;
 mod quorum;
-mod reports;
 mod source;
 mod target;
 mod wire;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
-use std::time::{Duration, Instant};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use anyhow::Context;
-use parking_lot::Mutex;
 use slotward_failover::{
     Entry, MoveConfig, MoveEffect, MoveEvent, MoveMachine, MoveOffsets, MoveRecord, Piece, StageKey,
 };
-use slotward_keyspace::{DbIndex, Keyspace, Locked};
+use slotward_keyspace::{DbIndex, Locked};
+use slotward_node_base::platform::clock;
+use slotward_node_base::services::tier::TierStatus;
 use slotward_regions::Record;
 use slotward_replication::{Unit, Units};
 use slotward_resp::Args;
-use slotward_topology::{Liveness, Member, MoveId, ShardId, SlotRanges, Topology};
-use slotward_types::{Millis, ReplOffset, Slot};
+use slotward_topology::{Liveness, Member, MoveId, SlotRanges, Topology};
+use slotward_types::{Millis, ReplOffset};
 use smallvec::SmallVec;
-use tokio::sync::{Notify, mpsc, oneshot};
+use tokio::sync::mpsc;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
 use crate::cluster::control;
@@ -48,16 +48,11 @@ use crate::execution::worker::Worker;
 use crate::node::Node;
 use crate::node::notes::notes_in;
 use crate::persistence::rollback;
+use crate::state::moves::{Event, Moves, StageAck, UnservedSlots};
 use flush::DurableOffsets;
 use quorum::QuorumGate;
-pub use reports::Report;
-pub use reports::Reports;
-use slotward_node_base::platform::clock;
-use slotward_node_base::services::fencing::Fencing;
-use slotward_node_base::services::replica_slots::ReplicaSlots;
-use slotward_node_base::services::tier::TierStatus;
 use source::{Job, OutgoingCopy};
-pub(crate) use target::StageAck;
+
 pub use target::{Source, serve};
 
 /// The tick interval while a move is in progress.
@@ -70,98 +65,12 @@ const LOCK_TIMEOUT: Duration = Duration::from_millis(500);
 /// Timeout for a step of an incoming move while the slots of an outgoing one are paused.
 const PAUSED_STEP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A message to the slot move task.
-pub(crate) enum Event {
-    /// An event for the state machine.
-    Machine(MoveEvent),
-    /// The node is no longer master. The sender is notified once all slot locks are released.
-    SteppedDown(oneshot::Sender<()>),
-    /// The time at which the sentinels' majority was verified, or `None` if they have none.
-    QuorumChecked(Option<Instant>),
-    /// A source connected. Progress reports for it go to `acks`.
-    Opened { key: StageKey, attempt: u32, from: Member, acks: mpsc::UnboundedSender<StageAck> },
-    /// A source sent a piece with these commands. `done` is notified once it is processed.
-    Piece {
-        key: StageKey,
-        attempt: u32,
-        piece: Piece,
-        commands: Vec<u8>,
-        done: oneshot::Sender<()>,
-    },
-}
-
-/// Slots that have data but must not be served, or not yet.
-#[derive(Debug, Default)]
-struct UnservedSlots {
-    /// Copies staged by incoming moves.
-    staged: BTreeMap<MoveId, SlotRanges>,
-    /// Slots that moved away and are being cleared.
-    to_clear: SlotRanges,
-    /// Slots to clear once their keys are in a rollback file.
-    to_save: SlotRanges,
-}
-
-/// The slot move state shared with the rest of the node.
-#[derive(Default)]
-pub struct Moves {
-    inbox: OnceLock<mpsc::UnboundedSender<Event>>,
-    unserved: Mutex<UnservedSlots>,
-    /// Wakes the task that clears slots.
-    clear_wakeup: Notify,
-    /// Aborts long-running work because the node is stepping down.
-    stepping_down: AtomicBool,
-    /// Whether slots are locked for the final handoff of a move.
-    has_paused_slots: AtomicBool,
-    /// The number of database flushes.
-    flush_count: AtomicU64,
-    /// The log offset covered by the last snapshot that a move requested in this epoch.
-    saved_offset: AtomicU64,
-    /// Slots whose old keys a replica or the disk may still have.
-    unconfirmed_removals: Mutex<SlotRanges>,
-    /// Fencing tokens of `MIGRATE`.
-    pub fencing: Fencing,
-    /// Slots that may be incomplete on a replica.
-    pub replica_slots: ReplicaSlots,
-    /// The status of current and recent moves.
-    pub reports: Reports,
-}
-
 impl Moves {
     /// Starts the slot move task.
-    pub fn start(&self, node: &Arc<Node>, me: Member) {
+    pub(crate) fn start_task(&self, node: &Arc<Node>, me: Member) {
         let (inbox, events) = mpsc::unbounded_channel();
         assert!(self.inbox.set(inbox).is_ok(), "slot moves start once");
         node.spawn_on_applier(move |worker| run(worker, me, events));
-    }
-
-    fn send(&self, event: Event) {
-        if let Some(inbox) = self.inbox.get() {
-            // The task runs until the process exits.
-            let _result = inbox.send(event);
-        }
-    }
-
-    /// Sends an event to the state machine.
-    pub fn notify(&self, event: MoveEvent) {
-        self.send(Event::Machine(event));
-    }
-
-    /// Aborts all moves because the node is stepping down. Returns once no slots are paused and
-    /// nothing is being sent.
-    ///
-    /// A role change must wait for this. Paused slots hold the multi-slot lock, which the barrier
-    /// action that changes the role needs.
-    pub(crate) async fn step_down(&self) {
-        self.stepping_down.store(true, Ordering::SeqCst);
-        let (done, done_rx) = oneshot::channel();
-        self.send(Event::SteppedDown(done));
-        // There is no reply if the task was never started.
-        let _result = done_rx.await;
-    }
-
-    /// Records that keys were deleted from a slot that is not served here.
-    pub fn record_removal(&self, slot: Slot) {
-        self.unconfirmed_removals.lock().insert(slot);
     }
 
     /// Called before a database flush, which also deletes staged data.
@@ -170,49 +79,6 @@ impl Moves {
         let staged = self.unserved.lock().staged.clone();
         staged.values().for_each(|slots| node.begin_era(slots));
         self.flush_count.fetch_add(1, Ordering::SeqCst);
-    }
-
-    /// The slots that this shard must not serve, regardless of ownership.
-    ///
-    /// A slot can return while its old keys are still being deleted, and a staged copy may be
-    /// incomplete unless its own move was committed.
-    pub(crate) fn unservable_slots(
-        &self,
-        topology: &Topology,
-        shard: Option<ShardId>,
-    ) -> SlotRanges {
-        let unserved = self.unserved.lock();
-        let mut unservable = unserved.to_clear.clone();
-        unservable.extend(&unserved.to_save);
-        for (id, slots) in &unserved.staged {
-            if shard.is_none_or(|shard| topology.moves.received_slots(*id, shard).is_none()) {
-                unservable.extend(slots);
-            }
-        }
-        unservable
-    }
-
-    /// Whether a move may have been committed without this node knowing.
-    pub fn is_handing_off(&self) -> bool {
-        self.has_paused_slots.load(Ordering::SeqCst)
-    }
-
-    /// Whether the slot's data must be hidden from clients.
-    pub fn hides(&self, slot: Slot) -> bool {
-        let unserved = self.unserved.lock();
-        unserved.to_clear.contains(slot)
-            || unserved.to_save.contains(slot)
-            || unserved.staged.values().any(|slots| slots.contains(slot))
-    }
-
-    /// The first slot at or after `from` with visible keys in `db`.
-    pub fn next_visible_slot(&self, keyspace: &Keyspace, db: DbIndex, from: Slot) -> Option<Slot> {
-        let mut next = keyspace.next_used_slot(db, from);
-        while let Some(slot) = next.filter(|slot| self.hides(*slot)) {
-            let after = Slot::new(u64::from(slot.get()) + 1).ok()?;
-            next = keyspace.next_used_slot(db, after);
-        }
-        next
     }
 }
 

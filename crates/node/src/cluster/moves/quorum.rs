@@ -10,9 +10,9 @@ use std::time::{Duration, Instant};
 use slotward_failover::MoveEvent;
 use slotward_topology::MoveId;
 
-use super::Event;
 use crate::cluster::control;
 use crate::node::Node;
+use crate::state::moves::Event;
 
 /// How long a verified majority allows a pause. Under writes, the target may need a few more
 /// reports to be close enough.

@@ -10,8 +10,9 @@ use slotward_topology::Member;
 use slotward_types::ReplOffset;
 use tokio::sync::{mpsc, oneshot};
 
-use super::{Event, wire};
+use super::wire;
 use crate::execution::conn::DetachedConnection;
+use crate::state::moves::{Event, StageAck};
 
 /// Bytes per socket read.
 const READ_BYTES: usize = 64 << 10;
@@ -27,15 +28,6 @@ pub struct Source {
     pub attempt: u32,
     /// The source's master.
     pub from: Member,
-}
-
-/// A progress report to the source.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct StageAck {
-    /// The staged offset in the source's log.
-    pub(crate) upto: ReplOffset,
-    /// Whether all promotable replicas hold the snapshot.
-    pub(crate) replicated: bool,
 }
 
 /// Serves the source's master until its connection ends, or is refused.

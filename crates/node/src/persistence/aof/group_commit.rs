@@ -6,7 +6,7 @@
 
 use std::time::{Duration, Instant};
 
-use super::Aof;
+use crate::state::aof::Aof;
 
 /// The writer waits for clients for `fsync_time / WAIT_DIVISOR`, at most `WAIT_MAX`.
 const WAIT_DIVISOR: u32 = 2;

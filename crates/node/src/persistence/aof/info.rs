@@ -1,34 +1,9 @@
 //! The AOF fields of `INFO persistence`.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 
-use super::{ALL_SYNCED, Phase};
 use crate::node::Node;
-
-/// AOF file sizes and counters.
-#[derive(Debug, Default)]
-pub(super) struct AofStats {
-    /// Size of the open incremental file.
-    pub(super) increment_bytes: AtomicU64,
-    /// Total size of the base and the closed incremental files.
-    pub(super) closed_bytes: AtomicU64,
-    /// Size of the AOF after the last rewrite.
-    pub(super) base_bytes: AtomicU64,
-    /// Number of fsyncs slow enough to stall writes.
-    pub(super) delayed_syncs: AtomicU64,
-}
-
-impl AofStats {
-    /// The size of all the AOF's files.
-    pub(super) fn current_size(&self) -> u64 {
-        self.closed_bytes.load(Ordering::Relaxed) + self.increment_bytes.load(Ordering::Relaxed)
-    }
-
-    /// The size after the last rewrite, from which growth is measured.
-    pub(super) fn base_size(&self) -> u64 {
-        self.base_bytes.load(Ordering::Relaxed)
-    }
-}
+use crate::state::aof::{ALL_SYNCED, Phase};
 
 fn flag(value: bool) -> String {
     u8::from(value).to_string()

@@ -13,29 +13,29 @@ use anyhow::{Context, anyhow, bail, ensure};
 use slotward_config::Settings;
 use slotward_encryption::{EncryptedDisk, key_store};
 use slotward_keyspace::DbIndex;
+use slotward_node_base::platform::random::random_id;
 use slotward_persistence::aof::{
     CommandFile, Journal, Segment, Verdict, Verifier, check, has_rdb_magic, is_emptied_base,
 };
 use slotward_persistence::{Disk, truncate_with_backup};
-use slotward_topology::ShardId;
-
-use slotward_node_base::platform::random::random_id;
 use slotward_replication::StreamError;
 use slotward_resp::Args;
 use slotward_system::Folder;
+use slotward_topology::ShardId;
 use slotward_types::Epoch;
 use smallvec::SmallVec;
 use tokio::sync::oneshot;
 
 use super::position::{PositionTracker, parse_epoch};
-use super::{Phase, directory, names, open_journal, os_error_text, outdated, rewrite};
+use super::{directory, names, open_journal, os_error_text, outdated, rewrite};
 use crate::execution::apply::{Applier, ApplyError, BatchApplier, Failure, UnitBatch};
 use crate::execution::script::{self, Functions};
 use crate::execution::worker::Worker;
 use crate::node::Node;
 use crate::persistence::load::ExpiredKeyPolicy;
-use crate::persistence::loading::{self, CurrentLoad};
-use crate::persistence::snapshot;
+use crate::persistence::{loading, snapshot};
+use crate::state::aof::Phase;
+use crate::state::loading::CurrentLoad;
 
 /// Timeout and poll interval for `DEBUG LOADAOF` while it waits for a base.
 const BASE_WAIT_TIMEOUT: Duration = Duration::from_secs(60);

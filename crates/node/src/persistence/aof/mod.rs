@@ -1,7 +1,7 @@
 //! The AOF: a reader of the replication log that runs on a dedicated thread.
 //!
 //! The [`writer`] thread appends new log bytes to a file and fsyncs according to `appendfsync`. No
-//! other thread blocks on the disk. Replies that require durability are held ([`release`]), and one
+//! other thread blocks on the disk. Replies that require durability are held (`execution/aof_release.rs`), and one
 //! fsync releases them all. [`rewrite`] compacts the AOF into a snapshot plus later writes;
 //! [`load`] reads it at startup.
 //!
@@ -15,184 +15,45 @@ pub mod load;
 mod outdated;
 mod pending;
 mod position;
-mod release;
 pub mod rewrite;
 mod tail;
 mod writer;
 
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use parking_lot::Mutex;
 use slotward_config::Settings;
 use slotward_encryption::{EncryptedDisk, key_store};
+use slotward_node_base::platform::clock;
+use slotward_node_base::services::disk_health::Watched;
 use slotward_persistence::Disk;
 use slotward_persistence::aof::{FileNames, Journal, SyncPolicy};
-use slotward_replication::ReaderHandle;
 use slotward_system::Folder;
-use slotward_types::{Millis, ReplOffset};
-use tokio::sync::{Notify, oneshot};
+use slotward_types::Millis;
+use tokio::sync::oneshot;
 
 use crate::node::Node;
 use crate::node::shutdown::ShutdownOptions;
 use crate::persistence::snapshot;
+use crate::state::aof::{ALL_SYNCED, Aof, LAG_BYTES_MAX, Phase, RELEASE_ALL, WriterHandle};
+use writer::Writer;
 
 pub use info::fields;
 pub use load::load_read_only;
 pub use load::start;
 pub(crate) use outdated::note_unused;
 pub use rewrite::tick;
-use slotward_node_base::platform::clock;
-use slotward_node_base::services::disk_health::Watched;
-use slotward_node_base::services::held_replies::HeldReplies;
 pub(crate) use tail::read_tail;
-use writer::Writer;
 
-/// Writers are held once the AOF lags this many bytes behind the replication log.
-const LAG_BYTES_MAX: u64 = 64 << 20;
 /// Under `everysec`, writers are held once an fsync takes this long, which bounds data loss.
 const SYNC_MS_MAX: u64 = 2000;
 /// Where no reply waits for the AOF, it is given up once it has lagged by [`LAG_BYTES_MAX`] for
 /// this long, or with a write that has been pending for half of it.
 const LAG_TIME_MAX: Millis = Millis(2000);
-/// The error reply for writes while the disk hangs.
-const HUNG: &str = "MISCONF Errors writing to the AOF file: the disk does not respond";
-/// Release offset that holds no replies.
-const RELEASE_ALL: u64 = u64::MAX;
-/// The value of `unsynced_since` while no byte awaits an fsync. Real times are stored above it.
-const ALL_SYNCED: u64 = 0;
-
-/// The state of the AOF.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Phase {
-    /// Disabled.
-    Off,
-    /// Being written, but not valid until its base is complete.
-    Starting,
-    /// Enabled and complete.
-    On,
-}
-
-/// A task that runs on the writer thread, between reads of the log.
-type WriterTask = Box<dyn FnOnce(&mut Writer) + Send>;
-
-/// Handle to the writer thread.
-struct WriterHandle {
-    tasks: Mutex<Vec<WriterTask>>,
-    thread: Mutex<Option<std::thread::JoinHandle<()>>>,
-    waker: std::task::Waker,
-}
-
-/// AOF state shared with the rest of the node.
-pub struct Aof {
-    phase: AtomicU8,
-    /// Replies that depend on the log up to this offset may be sent.
-    release_offset: AtomicU64,
-    /// The offset written to the file.
-    written_offset: AtomicU64,
-    /// The fsynced offset.
-    durable_offset: AtomicU64,
-    /// The write time of the oldest unsynced byte, or [`ALL_SYNCED`].
-    unsynced_since: AtomicU64,
-    has_failed: AtomicBool,
-    write_error: Mutex<&'static str>,
-    /// Whether the writer is blocked on a hung disk. Unlike `has_failed`, a timer sets and clears it.
-    is_hung: AtomicBool,
-    /// The writer's reader of the log, and the time since which it has lagged too far.
-    reader: Mutex<Option<(ReaderHandle, Option<Millis>)>>,
-    outdated: Mutex<Option<outdated::OutdatedAof>>,
-    held_replies: Arc<HeldReplies>,
-    /// The total number of fsync waiters so far, and the total at which to wake the writer.
-    arrivals: AtomicU64,
-    wake_at_arrivals: AtomicU64,
-    /// Notified after an fsync, or when the AOF is closed.
-    synced: Notify,
-    writer_handle: OnceLock<WriterHandle>,
-    stats: info::AofStats,
-    rewrites: Mutex<rewrite::Rewrites>,
-    /// `DEBUG AOF-FLUSH-SLEEP`: microseconds before each write.
-    pub flush_sleep_us: AtomicU64,
-}
 
 impl Aof {
-    /// Creates a disabled AOF. Progress wakes the given held replies.
-    pub(crate) fn new(held_replies: Arc<HeldReplies>) -> Aof {
-        Aof {
-            phase: AtomicU8::new(Phase::Off as u8),
-            release_offset: AtomicU64::new(RELEASE_ALL),
-            written_offset: AtomicU64::new(0),
-            durable_offset: AtomicU64::new(0),
-            unsynced_since: AtomicU64::new(ALL_SYNCED),
-            has_failed: AtomicBool::new(false),
-            write_error: Mutex::new(""),
-            is_hung: AtomicBool::new(false),
-            reader: Mutex::default(),
-            outdated: Mutex::default(),
-            held_replies,
-            arrivals: AtomicU64::new(0),
-            wake_at_arrivals: AtomicU64::new(0),
-            synced: Notify::new(),
-            writer_handle: OnceLock::new(),
-            stats: info::AofStats::default(),
-            rewrites: Mutex::default(),
-            flush_sleep_us: AtomicU64::new(0),
-        }
-    }
-
-    /// What the AOF is doing.
-    pub fn phase(&self) -> Phase {
-        match self.phase.load(Ordering::Acquire) {
-            0 => Phase::Off,
-            1 => Phase::Starting,
-            _ => Phase::On,
-        }
-    }
-
-    /// Whether the AOF is disabled.
-    pub fn is_off(&self) -> bool {
-        self.phase() == Phase::Off
-    }
-
-    fn set_phase(&self, phase: Phase) {
-        self.phase.store(phase as u8, Ordering::Release);
-    }
-
-    /// The fsynced offset: `None` if the AOF is off, and 0 until the first base is complete.
-    ///
-    /// Without its base, a restart would not load the new increment, however much of it is on disk.
-    pub(crate) fn durable_offset(&self) -> Option<ReplOffset> {
-        match self.phase() {
-            Phase::Off => None,
-            Phase::Starting => Some(ReplOffset(0)),
-            Phase::On => Some(ReplOffset(self.durable_offset.load(Ordering::Acquire))),
-        }
-    }
-
-    /// Notified after each fsync, and when the AOF is closed.
-    pub(crate) fn synced(&self) -> &Notify {
-        &self.synced
-    }
-
-    /// The error reply for writes, if the disk has failed.
-    #[inline]
-    pub fn write_error(&self) -> Option<&'static str> {
-        if self.is_hung.load(Ordering::Relaxed) {
-            return Some(HUNG);
-        }
-        self.has_failed.load(Ordering::Relaxed).then(|| *self.write_error.lock())
-    }
-
-    /// Treats a hung disk like a failed one for as long as it hangs.
-    pub(crate) fn set_hung(&self, is_hung: bool) {
-        // `appendonly no` is how an operator goes on without the disk.
-        let is_hung = is_hung && !self.is_off();
-        if self.is_hung.load(Ordering::Relaxed) != is_hung {
-            self.is_hung.store(is_hung, Ordering::SeqCst);
-            self.held_replies.wake_all();
-        }
-    }
-
     /// Records a disk failure. Until [`Aof::recover`], writes are refused and no reply waits for
     /// the disk.
     fn fail(&self, node: &Node, error: &std::io::Error) {
@@ -207,15 +68,6 @@ impl Aof {
             node.persistence.disk.aof.set_error(None);
             tracing::warn!("AOF write error looks solved. The AOF is being written again.");
         }
-    }
-
-    /// Whether the log retains more than this for a writer that is at work.
-    #[inline]
-    pub(crate) fn lags_by(&self, log_end: ReplOffset, bytes: u64) -> bool {
-        self.phase() != Phase::Off
-            && log_end.0.saturating_sub(self.written_offset.load(Ordering::Relaxed)) > bytes
-            && self.write_error().is_none()
-            && self.reader.lock().as_ref().is_some_and(|(handle, _)| !handle.is_lost())
     }
 
     /// Bounds the log that is retained for a writer that cannot keep up, where holding replies does
@@ -246,7 +98,9 @@ impl Aof {
     /// Queues a task for the writer thread, starting the thread if needed.
     fn submit(&self, node: &Arc<Node>, task: impl FnOnce(&mut Writer) + Send + 'static) {
         let writer_handle = self.writer_handle.get_or_init(|| WriterHandle::start(node));
-        writer_handle.tasks.lock().push(Box::new(task));
+        writer_handle.tasks.lock().push(Box::new(move |writer| {
+            task(writer.downcast_mut().expect("the thread passes its `Writer`"));
+        }));
         writer_handle.waker.wake_by_ref();
     }
 

@@ -19,8 +19,9 @@ use slotward_keyspace::EncodingLimits;
 use slotward_persistence::aof::{Journal, is_seal};
 use slotward_rdb::{Event, ReadLimits, Reader, crc64};
 
-use super::{Aof, directory, names};
+use super::{directory, names};
 use crate::node::Node;
+use crate::state::aof::{Aof, OutdatedAof};
 
 /// The snapshot's auxiliary field. Its value is the fingerprint, and then [`DIVERGED`] if it applies.
 const AUX: &str = "slotward-outdated-aof";
@@ -30,15 +31,6 @@ const DIVERGED: &str = " diverged";
 pub(super) const SAVED_PREFIX: &str = "#SAVED:";
 /// The bytes at the end of each file that go into the fingerprint.
 const TAIL_BYTES: u64 = 4096;
-
-/// An AOF that the data set has left behind.
-#[derive(Debug)]
-pub(super) struct OutdatedAof {
-    /// The value of the auxiliary field.
-    label: String,
-    /// The number of changes before which a snapshot is not newer than the AOF.
-    changes_min: u64,
-}
 
 impl Aof {
     /// The auxiliary field for a snapshot of the data set after this many changes.

@@ -20,9 +20,11 @@ use slotward_persistence::aof::{AofPart, BaseFormat, GrowthLimits, Retry, Rewrit
 use slotward_types::{Backoff, Millis};
 use tokio::sync::oneshot;
 
-use super::{Aof, Phase, commands_base, directory};
+use super::{commands_base, directory};
 use crate::node::Node;
-use crate::persistence::snapshot::{Progress, SaveTarget, begin_save};
+use crate::persistence::snapshot::{SaveTarget, begin_save};
+use crate::state::aof::{Aof, Phase, Rewrites, RunningRewrite};
+use crate::state::saves::Progress;
 
 /// The delay after failing to start the AOF.
 const RESTART_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
@@ -38,48 +40,7 @@ pub(super) enum RewriteKind {
     BaseOnly,
 }
 
-/// Rewrite state and statistics.
-#[derive(Debug, Default)]
-pub(super) struct Rewrites {
-    running: Option<RunningRewrite>,
-    /// A rewrite was requested but could not start immediately.
-    is_scheduled: bool,
-    /// The AOF must be restarted from scratch.
-    needs_restart: bool,
-    restart_at: Millis,
-    /// Set while restarts fail.
-    restart_backoff: Option<Backoff>,
-    backoff: RewriteBackoff,
-    /// Number of rewrites started.
-    pub(super) count: u64,
-    /// Whether the last rewrite failed.
-    pub(super) has_failed: bool,
-    /// Duration of the last rewrite.
-    pub(super) last_duration_s: Option<u64>,
-}
-
-#[derive(Debug)]
-struct RunningRewrite {
-    started_at: Instant,
-    progress: Arc<Progress>,
-}
-
 impl Rewrites {
-    /// Elapsed time of the current rewrite.
-    pub(super) fn running_seconds(&self) -> Option<u64> {
-        self.running.as_ref().map(|running| running.started_at.elapsed().as_secs())
-    }
-
-    /// Whether a rewrite is waiting to start.
-    pub(super) fn is_scheduled(&self) -> bool {
-        self.is_scheduled || (self.needs_restart && self.running.is_none())
-    }
-
-    /// Number of consecutive failures.
-    pub(super) fn failures(&self) -> u32 {
-        self.backoff.failures()
-    }
-
     /// The kind of rewrite due now, if any.
     fn due(&mut self, aof: &Aof, settings: &Settings) -> Option<RewriteKind> {
         if self.running.is_some() {
@@ -124,23 +85,6 @@ fn kind_for_phase(phase: Phase) -> RewriteKind {
         Phase::On => RewriteKind::Continue,
         Phase::Starting => RewriteKind::Restart,
         Phase::Off => RewriteKind::BaseOnly,
-    }
-}
-
-impl Aof {
-    /// Whether a rewrite is in progress.
-    pub(crate) fn is_rewriting(&self) -> bool {
-        self.rewrites.lock().running.is_some()
-    }
-
-    /// Schedules a restart of the AOF from scratch.
-    pub(super) fn schedule_restart(&self) {
-        self.rewrites.lock().needs_restart = true;
-    }
-
-    /// Rewrites the AOF soon, if it is on.
-    pub(crate) fn schedule_rewrite(&self) {
-        self.rewrites.lock().is_scheduled |= !self.is_off();
     }
 }
 

@@ -20,11 +20,9 @@ use super::group_commit::GroupCommit;
 use super::load::LoadedEnd;
 use super::pending::{PendingWrite, skip};
 use super::position::{UNKNOWN_POS_LINE, at_line, epoch_line, pos_line};
-use super::{
-    ALL_SYNCED, LAG_BYTES_MAX, Phase, RELEASE_ALL, managed_epoch, open_journal, os_error_text,
-    outdated,
-};
+use super::{managed_epoch, open_journal, os_error_text, outdated};
 use crate::node::Node;
+use crate::state::aof::{ALL_SYNCED, LAG_BYTES_MAX, Phase, RELEASE_ALL};
 
 /// Interval between writes when no reply waits for them. A wakeup per command would cost more than
 /// the writes.

@@ -10,7 +10,7 @@ mod save;
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -31,6 +31,8 @@ use slotward_types::{Epoch, Slot, slot_of};
 
 use crate::node::Node;
 use crate::persistence::parts::{self, LateFields};
+use crate::state::saves::Progress;
+
 pub(crate) use save::{
     SaveError, SaveTarget, StartedSave, begin_save, begin_save_slots, remove_temp_files,
     temporary_name,
@@ -50,36 +52,6 @@ const SIDE_BUFFERS: usize = 4;
 const SIDE_BUFFER_BYTES: usize = 64 << 10;
 /// Maximum single sleep under `rdb-key-save-delay`. Bounds the cancellation latency.
 const SLEEP_MAX: Duration = Duration::from_millis(20);
-
-/// Progress counters of a snapshot.
-#[derive(Debug, Default)]
-pub struct Progress {
-    /// Total keys to write.
-    pub keys_total: AtomicU64,
-    /// Keys written.
-    pub keys: AtomicU64,
-    /// Bytes encoded by copy-on-write, before the scan reached them.
-    pub cow_bytes: AtomicU64,
-    stopped: AtomicBool,
-}
-
-impl Progress {
-    /// Cancels the snapshot.
-    pub fn stop(&self) {
-        self.stopped.store(true, Ordering::Relaxed);
-    }
-
-    /// The fraction done, from 0 to 1.
-    pub fn fraction_done(&self) -> f64 {
-        let total = self.keys_total.load(Ordering::Relaxed).max(1);
-        (self.keys.load(Ordering::Relaxed) as f64 / total as f64).min(1.0)
-    }
-
-    /// Whether the snapshot was cancelled.
-    pub(crate) fn is_stopped(&self) -> bool {
-        self.stopped.load(Ordering::Relaxed)
-    }
-}
 
 /// The slow part of snapshot setup, done before entering the barrier.
 pub(crate) struct PreparedSnapshot {

@@ -8,8 +8,9 @@ use slotward_node_base::platform::threads::{Yielder, allow_preemption, pin_to_cp
 use slotward_persistence::{Disk, Replacement};
 use tokio::sync::oneshot;
 
-use super::{PreparedSnapshot, Progress, Snapshot};
+use super::{PreparedSnapshot, Snapshot};
 use crate::node::Node;
+use crate::state::saves::Progress;
 
 /// Chunks queued for the disk before the snapshot thread blocks.
 const QUEUED_CHUNKS_MAX: usize = 8;

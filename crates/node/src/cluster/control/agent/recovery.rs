@@ -14,6 +14,7 @@ use super::super::changes;
 use super::super::orders::Order;
 use super::super::streams::{self, Proposal, Sentinel};
 use super::Agent;
+use crate::cluster::control::Control;
 
 impl Agent {
     /// The newest topology accepted by this or an earlier incarnation.
@@ -89,7 +90,7 @@ impl Agent {
         let settings = self.node.live.load().settings.clone();
         let embedded = settings
             .bus_port()
-            .filter(|_| self.node.cluster.sentinel_host.is_running())
+            .filter(|_| Control::of(&self.node).sentinel_host.is_running())
             .and_then(|grpc_port| {
                 let address = SentinelAddress {
                     host: self.myself.host.clone(),

@@ -7,34 +7,12 @@ use std::sync::atomic::Ordering;
 
 use slotward_types::ReplOffset;
 
-use super::{Aof, LAG_BYTES_MAX};
 use crate::execution::conn::CloseReason;
 use crate::execution::worker::Worker;
 use crate::node::Node;
+use crate::state::aof::Aof;
 
 impl Aof {
-    /// Whether the AOF lags so far behind the log that publishers need backpressure too.
-    pub fn is_far_behind(&self, log_end: ReplOffset) -> bool {
-        self.holds_replies(log_end)
-            && log_end.0.saturating_sub(self.written_offset.load(Ordering::Relaxed)) > LAG_BYTES_MAX
-    }
-
-    /// Whether replies that depend on the log up to `log_end` must be held.
-    #[inline]
-    pub fn holds_replies(&self, log_end: ReplOffset) -> bool {
-        self.release_offset.load(Ordering::Relaxed) < log_end.0
-    }
-
-    /// Total number of times a connection has started waiting for the AOF.
-    pub(super) fn arrivals(&self) -> u64 {
-        self.arrivals.load(Ordering::SeqCst)
-    }
-
-    /// Sets the arrival count at which to wake the writer.
-    pub(super) fn wake_writer_at(&self, arrivals: u64) {
-        self.wake_at_arrivals.store(arrivals, Ordering::SeqCst);
-    }
-
     /// Waits until the replies produced so far may be sent.
     ///
     /// # Errors
@@ -57,22 +35,6 @@ impl Aof {
                 self.check_release(node, reply_offset, last_write.0)
             })
             .await
-    }
-
-    fn on_arrival(&self) {
-        let arrivals = self.arrivals.fetch_add(1, Ordering::SeqCst) + 1;
-        if arrivals == self.wake_at_arrivals.load(Ordering::SeqCst)
-            && let Some(writer) = self.writer_handle.get()
-        {
-            writer.waker.wake_by_ref();
-        }
-    }
-
-    /// Releases replies that depend on the log up to `offset`.
-    pub(super) fn release_to(&self, offset: u64) {
-        if self.release_offset.swap(offset, Ordering::SeqCst) != offset {
-            self.held_replies.wake_all();
-        }
     }
 
     /// Whether replies that depend on the log up to `reply_offset` may be sent; `None` if

@@ -1,4 +1,4 @@
-//! The shared state and target of the link to the master. `follower` drives the link.
+//! The shared state and target of the link to the master. `replication/follower.rs` drives the link.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
@@ -67,43 +67,43 @@ impl LinkPhase {
 
 /// A replication target with its sequence number.
 #[derive(Debug, Clone, Default)]
-pub(super) struct VersionedTarget {
-    pub(super) version: u64,
-    pub(super) target: Option<Arc<ReplicationTarget>>,
+pub(crate) struct VersionedTarget {
+    pub(crate) version: u64,
+    pub(crate) target: Option<Arc<ReplicationTarget>>,
 }
 
 /// The node's handle for observing and controlling the link.
 pub(crate) struct MasterLink {
-    pub(super) targets: watch::Sender<VersionedTarget>,
+    pub(crate) targets: watch::Sender<VersionedTarget>,
     /// Sequence number of the target in effect. All older links have stopped.
-    pub(super) active_version: watch::Sender<u64>,
+    pub(crate) active_version: watch::Sender<u64>,
     phase: AtomicU8,
     /// Whether the master has accepted a request on the current connection.
-    pub(super) has_answered: AtomicBool,
+    pub(crate) has_answered: AtomicBool,
     /// Monotonic time of the last data from the master.
     last_io_at: AtomicU64,
     /// Monotonic time as of which the data is known to be current.
-    pub(super) fresh_as_of: AtomicU64,
+    pub(crate) fresh_as_of: AtomicU64,
     /// The time the link went down.
-    pub(super) down_since: AtomicU64,
+    pub(crate) down_since: AtomicU64,
     /// Total downtime in milliseconds before the link last came up.
     total_down_ms: AtomicU64,
     /// Sync attempts since the link was last up.
     current_attempts: AtomicU64,
     total_attempts: AtomicU64,
     /// Bytes of the data set received so far.
-    pub(super) received_bytes: AtomicU64,
+    pub(crate) received_bytes: AtomicU64,
     /// Monotonic time at which the link last came up.
     up_since: AtomicU64,
     /// The local data cannot be resumed from, so the next sync must be full.
-    pub(super) needs_full_sync: AtomicBool,
+    pub(crate) needs_full_sync: AtomicBool,
     /// The error if the link is down because this node rejected the master's data.
-    pub(super) refusal: Mutex<Option<String>>,
+    pub(crate) refusal: Mutex<Option<String>>,
     /// The last link or connection error, while the link is down.
-    pub(super) error: Mutex<Option<String>>,
+    pub(crate) error: Mutex<Option<String>>,
     /// The epoch and the master's timestamp for the pending lease acknowledgement.
-    pub(super) lease_ack: Mutex<Option<(Epoch, u64)>>,
-    pub(super) notify: Notify,
+    pub(crate) lease_ack: Mutex<Option<(Epoch, u64)>>,
+    pub(crate) notify: Notify,
 }
 
 impl Default for MasterLink {
@@ -223,7 +223,7 @@ impl MasterLink {
     }
 
     /// Counts a sync attempt.
-    pub(super) fn on_attempt(&self) {
+    pub(crate) fn on_attempt(&self) {
         self.current_attempts.fetch_add(1, Ordering::Relaxed);
         self.total_attempts.fetch_add(1, Ordering::Relaxed);
     }
@@ -250,7 +250,7 @@ impl MasterLink {
     }
 
     /// Sets the phase and updates the uptime and downtime.
-    pub(super) fn set_phase(&self, phase: LinkPhase) {
+    pub(crate) fn set_phase(&self, phase: LinkPhase) {
         let was_up = self.phase() == LinkPhase::Up;
         let is_up = phase == LinkPhase::Up;
         if was_up && !is_up {
@@ -270,7 +270,7 @@ impl MasterLink {
     }
 
     /// The link's uptime; zero while it is down.
-    pub(super) fn uptime(&self) -> Duration {
+    pub(crate) fn uptime(&self) -> Duration {
         match self.phase() {
             LinkPhase::Up => {
                 let since = Millis(self.up_since.load(Ordering::Relaxed));
@@ -281,13 +281,13 @@ impl MasterLink {
     }
 
     /// Records the number of RDB bytes received.
-    pub(super) fn on_received(&self, bytes: u64) {
+    pub(crate) fn on_received(&self, bytes: u64) {
         self.received_bytes.store(bytes, Ordering::Relaxed);
         self.record_io();
     }
 
     /// Records that data arrived from the master.
-    pub(super) fn record_io(&self) {
+    pub(crate) fn record_io(&self) {
         self.last_io_at.store(clock::boot_now().0, Ordering::Relaxed);
     }
 }

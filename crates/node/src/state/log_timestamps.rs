@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use slotward_topology::SlotMarker;
 use slotward_types::{Millis, UnixMillis};
 
-use super::Replication;
+use super::replication::Replication;
 
 /// Timestamps are disabled.
 const NEVER: i64 = i64::MAX;
@@ -25,7 +25,7 @@ const PROMOTION_GRACE: Millis = Millis(60_000);
 
 /// The schedule of timestamps.
 #[derive(Debug)]
-pub(super) struct LogTimestamps {
+pub(crate) struct LogTimestamps {
     next_due_ms: AtomicI64,
     until: AtomicI64,
     marks: Mutex<Marks>,
@@ -125,7 +125,7 @@ impl Replication {
     }
 
     /// Records a timestamp from the master, so that this node continues them if promoted.
-    pub(super) fn on_master_timestamp(&self, second: i64) {
+    pub(crate) fn on_master_timestamp(&self, second: i64) {
         let timestamp_ms = second.saturating_mul(1000);
         self.timestamps
             .enable_until(UnixMillis(timestamp_ms.saturating_add_unsigned(PROMOTION_GRACE.0)));

@@ -9,16 +9,19 @@ use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use slotward_failover::LeasePing;
 use slotward_node_base::platform::clock;
+use slotward_node_base::services::clients::Client;
 use slotward_replication::Peer;
 use slotward_types::{Millis, ReplOffset, host_port};
 use tokio::sync::Notify;
 
-use crate::execution::conn::DetachedConnection;
-use crate::replication::pacing::WriteLimit;
-
 /// The value of `Replica::durable` for a replica without an AOF. An offset is stored plus 1,
 /// because an AOF that is still starting reports offset 0.
 const NO_AOF: u64 = 0;
+/// A replica that has made no progress for this long delays a reply only briefly.
+const SILENT_AFTER: Millis = Millis(500);
+/// After this long, it is ignored. Redis reports its progress once a second.
+pub(crate) const IGNORED_AFTER: Millis = Millis(2000);
+pub(crate) const NO_LIMIT: u64 = u64::MAX;
 
 /// The sync state of a replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -44,9 +47,9 @@ impl ReplicaState {
 
 /// A lease ping that has not been sent yet.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct PendingPing {
-    pub(super) sent: Millis,
-    pub(super) lease: Millis,
+pub(crate) struct PendingPing {
+    pub(crate) sent: Millis,
+    pub(crate) lease: Millis,
 }
 
 /// Shared state of one connected replica.
@@ -67,14 +70,14 @@ pub struct Replica {
     /// Monotonic time of the last acknowledgement.
     acked_at: AtomicU64,
     /// Whether the last acknowledgement reported an index build.
-    pub(super) is_indexing: AtomicBool,
+    pub(crate) is_indexing: AtomicBool,
     /// Capacity of the link's output buffer.
-    pub(super) output_bytes: AtomicU64,
+    pub(crate) output_bytes: AtomicU64,
     /// The next lease ping. A newer one replaces it, since that renews the lease for longer.
-    pub(super) pending_ping: Mutex<Option<PendingPing>>,
-    pub(super) write_limit: WriteLimit,
-    pub(super) must_disconnect: AtomicBool,
-    pub(super) notify: Notify,
+    pub(crate) pending_ping: Mutex<Option<PendingPing>>,
+    pub(crate) write_limit: WriteLimit,
+    pub(crate) must_disconnect: AtomicBool,
+    pub(crate) notify: Notify,
 }
 
 impl Replica {
@@ -92,7 +95,7 @@ impl Replica {
         }
     }
 
-    pub(super) fn set_state(&self, state: ReplicaState) {
+    pub(crate) fn set_state(&self, state: ReplicaState) {
         self.state.store(state as u8, Ordering::Release);
     }
 
@@ -107,14 +110,14 @@ impl Replica {
     }
 
     /// The fsynced offset, if the replica has an AOF.
-    pub(super) fn durable(&self) -> Option<ReplOffset> {
+    pub(crate) fn durable(&self) -> Option<ReplOffset> {
         match self.durable.load(Ordering::Acquire) {
             NO_AOF => None,
             stored => Some(ReplOffset(stored - 1)),
         }
     }
 
-    pub(super) fn set_durable(&self, offset: Option<ReplOffset>) {
+    pub(crate) fn set_durable(&self, offset: Option<ReplOffset>) {
         self.durable.store(offset.map_or(NO_AOF, |offset| offset.0 + 1), Ordering::Release);
     }
 
@@ -123,7 +126,7 @@ impl Replica {
         clock::boot_now().since(Millis(self.acked_at.load(Ordering::Relaxed))).0 / 1000
     }
 
-    pub(super) fn acknowledge(&self, offset: ReplOffset) {
+    pub(crate) fn acknowledge(&self, offset: ReplOffset) {
         self.acked.fetch_max(offset.0, Ordering::AcqRel);
         self.acked_at.store(clock::boot_now().0, Ordering::Relaxed);
     }
@@ -135,7 +138,7 @@ pub struct Replicas {
     /// Workers read this for each batch, which must not write a shared cache line.
     connected: ArcSwap<Vec<Arc<Replica>>>,
     /// Notified of every acknowledgement.
-    pub(super) ack_notify: Notify,
+    pub(crate) ack_notify: Notify,
     /// At most the lowest write limit. Workers read this for each batch, so it is raised only when a
     /// writer reaches it.
     write_limit_floor: AtomicU64,
@@ -149,7 +152,7 @@ impl Replicas {
         Vec::clone(&self.connected.load())
     }
 
-    pub(super) fn count_online(&self, counts: impl Fn(&Replica) -> bool) -> usize {
+    pub(crate) fn count_online(&self, counts: impl Fn(&Replica) -> bool) -> usize {
         let connected = self.connected.load();
         let online = connected.iter().filter(|replica| replica.state() == ReplicaState::Online);
         online.filter(|replica| counts(replica)).count()
@@ -174,7 +177,7 @@ impl Replicas {
     }
 
     /// Memory used by the output buffers of all links.
-    pub(super) fn output_bytes(&self) -> u64 {
+    pub(crate) fn output_bytes(&self) -> u64 {
         self.connected.load().iter().map(|replica| replica.output_bytes()).sum()
     }
 
@@ -208,7 +211,7 @@ impl Replicas {
         &self.write_limit_notify
     }
 
-    pub(super) fn on_write_limit(&self, limit: u64) {
+    pub(crate) fn on_write_limit(&self, limit: u64) {
         if limit < self.write_limit_floor.load(Ordering::Relaxed) {
             self.write_limit_floor.fetch_min(limit, Ordering::Relaxed);
         }
@@ -234,17 +237,12 @@ impl Replicas {
         }
     }
 
-    pub(super) fn register(
-        &self,
-        detached: &DetachedConnection,
-        peer: Peer,
-        psync: bool,
-    ) -> Arc<Replica> {
-        let address = detached.client.address();
+    pub(crate) fn register(&self, client: &Client, peer: Peer, psync: bool) -> Arc<Replica> {
+        let address = client.address();
         let ip = host_port::host(&address);
         let ip = peer.ip.clone().unwrap_or_else(|| host_port::unbracket(ip).to_owned());
         let replica = Arc::new(Replica {
-            client_id: detached.client.id,
+            client_id: client.id,
             ip,
             is_follower: psync && !peer.is_copy_only && !peer.rdb_only,
             peer,
@@ -263,13 +261,42 @@ impl Replicas {
         replica
     }
 
-    pub(super) fn unregister(&self, replica: &Replica) {
+    pub(crate) fn unregister(&self, replica: &Replica) {
         let is_other = |other: &&Arc<Replica>| other.client_id != replica.client_id;
         self.connected.rcu(|connected| Vec::from_iter(connected.iter().filter(is_other).cloned()));
     }
 
     /// Whether any replica is waiting for a snapshot.
-    pub(super) fn is_any_waiting(&self) -> bool {
+    pub(crate) fn is_any_waiting(&self) -> bool {
         self.connected.load().iter().any(|replica| replica.state() == ReplicaState::Waiting)
+    }
+}
+
+/// One replica's limit on writers.
+#[derive(Debug)]
+pub(crate) struct WriteLimit {
+    pub(crate) offset: AtomicU64,
+    /// The time of the replica's last progress, on the monotonic clock.
+    progress_at: AtomicU64,
+}
+
+impl WriteLimit {
+    pub(crate) fn new() -> WriteLimit {
+        WriteLimit { offset: AtomicU64::new(NO_LIMIT), progress_at: AtomicU64::new(0) }
+    }
+
+    pub(crate) fn record_progress(&self) {
+        self.progress_at.store(clock::boot_now().0, Ordering::Relaxed);
+    }
+
+    pub(crate) fn silence(&self, now: Millis) -> Millis {
+        now.since(Millis(self.progress_at.load(Ordering::Relaxed)))
+    }
+
+    /// The limit, unless the replica is ignored. A writer that has already waited for a while also
+    /// ignores a replica that is silent.
+    pub(crate) fn get(&self, now: Millis, has_waited: bool) -> u64 {
+        let silence_max = if has_waited { SILENT_AFTER } else { IGNORED_AFTER };
+        if self.silence(now) < silence_max { self.offset.load(Ordering::Relaxed) } else { NO_LIMIT }
     }
 }
