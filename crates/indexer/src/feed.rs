@@ -15,7 +15,6 @@ use slotward_node_base::platform::barrier::Participant;
 use slotward_node_base::platform::threads::{Yielder, allow_preemption};
 use slotward_node_base::platform::{clock, memory};
 use slotward_search::Threads;
-use slotward_tier::Prefetch;
 use slotward_types::{Slot, UnixMillis};
 
 use super::Search;
@@ -92,7 +91,7 @@ impl Search {
                 }
                 self.take_document(&key, locked)
             };
-            *self.document_read.lock() = None;
+            *self.reads.of_inbox.lock() = None;
             if let Some((renames, copies)) = taken {
                 self.memory.measure(|| {
                     self.apply_renames(&renames);
@@ -104,21 +103,6 @@ impl Search {
             }
         }
         IndexProgress::Done
-    }
-
-    /// Reads a document that is offloaded, as it may be after `EXPIRE`. Returns `false` if the caller
-    /// must try again.
-    fn prefetch_document(&self, key: &[u8], locked: &mut Locked<'static>) -> bool {
-        // A transaction holds all slots, and cannot wait.
-        if self.keyspace.tiering().is_none() || locked.slots().nth(1).is_some() {
-            return true;
-        }
-        let mut view = self.view(locked);
-        let key = view.key(key);
-        let location = view.offloaded_at(&key).filter(|_| view.kind(&key).is_some_and(is_document));
-        let mut read = self.document_read.lock();
-        *read = location.map(|location| location.prefetch());
-        read.as_ref().is_none_or(Prefetch::is_done)
     }
 
     /// Dequeues a key whose slot is locked. Returns its document, and the renames that precede it.
@@ -158,7 +142,7 @@ impl Search {
         let indexes = self.catalog.read().indexes_for_key(key);
         let mut view = self.view(locked);
         let hashed_key = view.key(key);
-        // A value of another type may be offloaded.
+        // A value of another type may be on disk.
         let kind = view.kind(&hashed_key);
         let expires_at = view.expires_at(&hashed_key).flatten();
         let value = if kind.is_some_and(is_document) { view.peek(&hashed_key) } else { None };

@@ -28,6 +28,7 @@ pub mod renames;
 mod scan;
 pub mod shared;
 pub mod stored;
+mod tier;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -69,8 +70,7 @@ pub struct Search {
     rebuild_target: AtomicU64,
     /// Time of the indexer thread's last scan step, on the monotonic clock.
     thread_scanned_at: AtomicU64,
-    /// The offloaded document that the indexer waits for.
-    document_read: Mutex<Option<slotward_tier::Prefetch>>,
+    reads: tier::DocumentReads,
     /// `DEBUG PAUSE-INDEXING`
     pub is_scan_paused: AtomicBool,
     wakeup: Wakeup,
@@ -130,7 +130,7 @@ impl Search {
             rebuild_target: AtomicU64::new(0),
             cluster_definitions: Mutex::default(),
             thread_scanned_at: AtomicU64::new(0),
-            document_read: Mutex::default(),
+            reads: tier::DocumentReads::default(),
             is_scan_paused: AtomicBool::new(false),
             wakeup: Wakeup::default(),
             query_threads: Arc::default(),

@@ -120,7 +120,7 @@ impl Loader {
         self.pending().first()?.as_deref().map(slot_of)
     }
 
-    /// Loads some rows without blocking. Returns false at a locked slot or an offloaded document.
+    /// Loads some rows without blocking. Returns false at a locked slot or a document on disk.
     pub fn try_load_slice(
         &mut self,
         (search, index): (&Search, &SearchIndex),
@@ -133,9 +133,8 @@ impl Loader {
                 Some(Some(guard)) => {
                     let mut locked = Locked::from(guard);
                     let mut view = search.view(&mut locked);
-                    if search.keyspace.tiering().is_some()
-                        && let Some(Some(key)) = self.pending().first()
-                        && view.offloaded_at(&view.key(key)).is_some()
+                    if let Some(Some(key)) = self.pending().first()
+                        && view.needs_disk(&view.key(key))
                     {
                         return false;
                     }

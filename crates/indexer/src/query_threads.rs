@@ -25,7 +25,7 @@ type Job = Box<dyn FnMut(&Participant) -> bool + Send>;
 pub struct QueryThreads {
     state: Mutex<State>,
     has_jobs: Condvar,
-    /// One per CPU available to the workers; 0 on a single CPU, where offloading gains nothing.
+    /// One per CPU available to the workers; 0 on a single CPU, where a thread gains nothing.
     threads_max: OnceLock<usize>,
 }
 

@@ -6,10 +6,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use slotward_keyspace::{Db, DbIndex, ExpiryPolicy, KeyRef, Kind, Locked, Room};
+use slotward_keyspace::{Db, DbIndex, ExpiryPolicy, KeyRef, Kind, Locked};
 use slotward_node_base::platform::clock;
 use slotward_search::Threads;
-use slotward_tier::Prefetch;
 use slotward_types::Slot;
 
 use super::Search;
@@ -31,8 +30,6 @@ pub(super) struct Scan {
     cursor: u64,
     /// Adaptive batch size for parallel indexing.
     batch_size: usize,
-    /// The offloaded documents that the scan waits for.
-    reads: Vec<Prefetch>,
 }
 
 /// Documents to index, by index name.
@@ -138,40 +135,15 @@ impl Search {
                 &mut own_lock
             }
         };
-        // A transaction holds all slots, so it cannot wait for offloading.
+        // A transaction holds all slots, so it cannot wait for the disk.
         let may_wait = locked.slots().nth(1).is_none();
-        if may_wait && !self.load_documents(slot, scan, locked) {
+        if may_wait && !self.load_documents(slot, scan.cursor, locked) {
             return IndexProgress::Blocked(slot);
         }
         scan.cursor = self.copy_batch((slot, *position, scan.cursor), locked, copies);
-        scan.reads.clear();
+        self.reads.of_scan.lock().clear();
         *position += u64::from(scan.cursor == 0);
         IndexProgress::More
-    }
-
-    /// Brings the next batch's offloaded documents back into memory, where queries expect them.
-    /// Returns `false` if it must wait for the disk.
-    fn load_documents(&self, slot: Slot, scan: &mut Scan, locked: &mut Locked<'static>) -> bool {
-        let Some(tiering) = self.keyspace.tiering() else { return true };
-        let mut view = self.view(locked);
-        let mut keys = Vec::new();
-        view.scan_keys(slot, scan.cursor, &mut |entry| {
-            if is_document(entry.kind) && self.covers(entry.key) {
-                keys.push(entry.key.to_vec());
-            }
-        });
-        let locations = keys.iter().filter_map(|key| view.offloaded_at(&view.key(key)));
-        scan.reads = locations.map(|location| location.prefetch()).collect();
-        if !scan.reads.iter().all(Prefetch::is_done) {
-            return false;
-        }
-        match tiering.room() {
-            Room::Ample | Room::Tight => keys.iter().for_each(|key| view.load(&view.key(key))),
-            Room::Soon => return scan.reads.is_empty(),
-            // They are indexed all the same, and queries read them from the disk.
-            Room::None => {}
-        }
-        true
     }
 
     /// Copies some documents of a locked slot for the indexes that need them. Returns the next

@@ -22,7 +22,7 @@ use crate::collections::Frozen;
 use crate::entry::{Entry, EntryView};
 use crate::keyspace::{DbIndex, Keyspace};
 use crate::table::{Bucket, Table};
-use crate::tiering::OffloadedEntry;
+use crate::tiering::{OffloadedEntries, OffloadedEntry};
 use crate::value::{Encoding, EntryRef};
 
 /// Stamps have 16 bits. When the numbers run out, running snapshots and all stamps are renumbered.
@@ -63,8 +63,11 @@ pub trait SnapshotSink: Send + Sync {
     /// lock. Writers may wait until it is dropped.
     fn large(&self, entry: LargeEntry);
 
-    /// Like `group` and `group_ahead`, for an entry whose value is in the tier.
-    fn offloaded(&self, db: DbIndex, entry: OffloadedEntry<'_>);
+    /// Whether the snapshot needs this key. Asked before a value on disk is kept for
+    /// [`Keyspace::end_snapshot`].
+    fn includes(&self, _key: &[u8]) -> bool {
+        true
+    }
 }
 
 /// A key with a frozen value.
@@ -186,6 +189,8 @@ struct Snapshot {
     /// The increasing sequence number that stamps are compared with.
     number: u16,
     sink: Arc<dyn SnapshotSink>,
+    /// The entries that the sink cannot have yet, because their values are on disk.
+    offloaded: Mutex<OffloadedEntries>,
     /// The content IDs covered, with their database numbers at the snapshot's start.
     contents: Vec<(u32, DbIndex)>,
     /// The same, for lookups.
@@ -318,7 +323,9 @@ impl State {
             entries.for_each(drop);
             if has_offloaded {
                 let offloaded = table.entries(bucket).filter_map(OffloadedEntry::of);
-                offloaded.for_each(|entry| snapshot.sink.offloaded(*db, entry));
+                for entry in offloaded.filter(|entry| snapshot.sink.includes(entry.key)) {
+                    snapshot.offloaded.lock().add(*db, entry);
+                }
             }
             large_keys.iter().for_each(|key| snapshot.sink.large(freeze(*db, table, key)));
         }
@@ -383,7 +390,8 @@ impl Keyspace {
         let databases = (0..self.databases()).map(DbIndex).filter(|db| self.dbsize(*db) > 0);
         let contents: Vec<_> = databases.map(|db| (self.slots.content_id(db), db)).collect();
         let db_by_content = contents.iter().copied().collect();
-        state.running.push(Snapshot { id, number, sink, contents, db_by_content });
+        let offloaded = Mutex::default();
+        state.running.push(Snapshot { id, number, sink, offloaded, contents, db_by_content });
         self.snapshots.newest.store(number, Ordering::Release);
         id
     }
@@ -492,10 +500,13 @@ impl Keyspace {
 
     /// Ends a snapshot, complete or not. The sink receives no further entries. Can be slow, because
     /// it frees the flushed tables that no snapshot needs any more.
-    pub fn end_snapshot(&self, id: SnapshotId) {
+    ///
+    /// Returns the remaining entries, whose values could not be read under a slot lock.
+    #[must_use = "a complete snapshot includes these entries"]
+    pub fn end_snapshot(&self, id: SnapshotId) -> OffloadedEntries {
         self.snapshots.ending.fetch_add(1, Ordering::AcqRel);
         let mut state = self.snapshots.state.write();
-        state.running.retain(|snapshot| snapshot.id != id);
+        let ended = state.running.extract_if(.., |snapshot| snapshot.id == id).next();
         let newest = state.running.last().map_or(0, |snapshot| snapshot.number);
         self.snapshots.newest.store(newest, Ordering::Release);
         let flushed = std::mem::take(&mut state.flushed);
@@ -505,6 +516,7 @@ impl Keyspace {
         drop(state);
         drop(freed);
         self.snapshots.ending.fetch_sub(1, Ordering::AcqRel);
+        ended.map(|snapshot| snapshot.offloaded.into_inner()).unwrap_or_default()
     }
 
     /// Whether a snapshot may be keeping deleted data in memory.

@@ -78,9 +78,9 @@ pub(super) async fn reload(call: &mut NodeCall<'_>) -> CommandResult {
     Ok(())
 }
 
-/// Whether a second copy of the data fits in memory. A tier makes room by moving values to its disk.
+/// Whether a second copy of the data fits.
 fn has_room_for_a_copy(node: &Node) -> bool {
-    node.tier().is_some()
+    node.can_exceed_memory()
         || memory::allocated() + node.keyspace.memory_used()
             <= load::swap_ceiling(&node.live.load())
 }

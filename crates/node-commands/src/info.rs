@@ -18,7 +18,6 @@ use slotward_node_base::services::clients::ClientTotals;
 use slotward_node_base::services::pause::Paused;
 use slotward_node_base::services::pubsub::Scope;
 use slotward_node_base::services::stats::{SlowTotals, Totals};
-use slotward_node_base::services::tier::TierStatus;
 use slotward_node_base::services::ttl_sample::TtlSample;
 use slotward_topology::Viewpoint;
 use slotward_types::REDIS_VERSION;
@@ -162,7 +161,12 @@ const SECTIONS: &[Section] = &[
             );
         }),
     },
-    Section { name: "tier", title: "Tier", by_default: true, body: Body::Lines(tier) },
+    Section {
+        name: "tier",
+        title: "Tier",
+        by_default: true,
+        body: Body::Lines(|info, out| feature_lines(info.node, "tier", out)),
+    },
     Section { name: "cpu", title: "CPU", by_default: true, body: Body::Lines(cpu) },
     Section {
         name: "modules",
@@ -213,32 +217,6 @@ const SECTIONS: &[Section] = &[
         body: Body::Lines(metrics_fields),
     },
 ];
-
-fn tier(info: &InfoSnapshot<'_>, out: &mut String) {
-    let Some(tier) = info.node.tier() else { return out.push_str("tier_enabled:0\r\n") };
-    let usage = tier.store.usage();
-    let _infallible = write!(out, "tier_enabled:1\r\ntier_status:{}\r\n", tier.status().name());
-    for (name, value) in [
-        ("can_offload", (tier.status() == TierStatus::Working).into()),
-        ("keys", usage.records),
-        ("data_bytes", usage.live_bytes),
-        ("disk_bytes", usage.allocated_bytes),
-        ("size_bytes", usage.capacity_bytes),
-        ("usable_bytes", info.node.tier_usable_bytes()),
-        ("queued_bytes", tier.store.queued_bytes()),
-        ("direct_io", tier.is_direct().into()),
-        ("reads", usage.reads),
-        ("blocking_reads", usage.blocking_reads),
-        ("read_bytes", usage.read_bytes),
-        ("written_bytes", usage.written_bytes),
-        ("offloaded_bytes", usage.offloaded_bytes),
-        ("compacted_bytes", usage.compacted_bytes),
-        ("load_waits", tier.load_waits.load(Ordering::Relaxed)),
-        ("write_waits", tier.room_waits.load(Ordering::Relaxed)),
-    ] {
-        let _infallible = write!(out, "tier_{name}:{value}\r\n");
-    }
-}
 
 /// Also included in `INFO modules`.
 const SEARCH: &str = "search";

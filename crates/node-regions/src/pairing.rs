@@ -179,7 +179,7 @@ pub(super) fn node_facts(node: &Node) -> NodeFacts {
         databases,
         bulk_bytes_max: live.settings.proto_max_bulk_len,
         data_bytes: node.data_bytes(),
-        maxmemory: if live.maxmemory == 0 { 0 } else { live.maxmemory + node.tier_usable_bytes() },
+        maxmemory: node.capacity_bytes(),
     }
 }
 

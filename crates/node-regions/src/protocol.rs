@@ -77,7 +77,7 @@ pub(super) struct NodeFacts {
     pub(super) databases: u16,
     pub(super) bulk_bytes_max: u64,
     pub(super) data_bytes: u64,
-    /// Includes the room in the node's tier.
+    /// From `Node::capacity_bytes`, so it may exceed the setting.
     pub(super) maxmemory: u64,
 }
 

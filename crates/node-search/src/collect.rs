@@ -15,7 +15,7 @@ use super::query::{RunningQuery, command_error};
 
 /// Run time after which a query moves to a query thread. For shorter queries, the handoff cost
 /// would dominate.
-const OFFLOAD_THRESHOLD: Duration = Duration::from_micros(250);
+const WORKER_TIME_MAX: Duration = Duration::from_micros(250);
 /// Consecutive failed slot locks before a query thread returns the query to its worker. Most locks
 /// are released quickly.
 const LOCK_FAILURES_MAX: u32 = 16;
@@ -93,17 +93,17 @@ impl LongQueryDetector {
         LongQueryDetector { started: now, last_slice: (now, 0.0) }
     }
 
-    /// Whether the query has exceeded the offload threshold, or will at the rate of its last time
+    /// Whether the query has exceeded its time on the worker, or will at the rate of its last time
     /// slice. The first slice is not representative: it stores documents, whereas later slices only
     /// count them.
     fn is_long(&mut self, now: Instant, progress: f64) -> bool {
         let (at, prev_progress) = std::mem::replace(&mut self.last_slice, (now, progress));
         let seconds_left =
             || (now - at).as_secs_f64() * (1.0 - progress) / (progress - prev_progress);
-        now - self.started >= OFFLOAD_THRESHOLD
+        now - self.started >= WORKER_TIME_MAX
             || 0.0 < prev_progress
                 && prev_progress < progress
-                && seconds_left() >= OFFLOAD_THRESHOLD.as_secs_f64()
+                && seconds_left() >= WORKER_TIME_MAX.as_secs_f64()
     }
 }
 

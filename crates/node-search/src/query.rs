@@ -11,7 +11,6 @@ use slotward_indexer::renames::{Location, RenamePosition};
 use slotward_indexer::{Search, SearchIndex};
 use slotward_keyspace::{Db, DbIndex, ValueRef};
 use slotward_node::execution::call::NodeCall;
-use slotward_node::execution::tier;
 use slotward_node_base::platform::barrier::Participant;
 use slotward_search::{Batch, Dialect, Locator, Run, SearchError};
 use slotward_topology::SlotRanges;
@@ -137,7 +136,7 @@ impl RunningQuery {
     }
 
     /// Non-blocking variant of [`RunningQuery::step`] for query threads. Returns false at a locked
-    /// slot or an offloaded document.
+    /// slot or the disk.
     pub(super) fn try_step(
         &mut self,
         search: &Search,
@@ -206,9 +205,9 @@ pub(super) async fn prepare_loads(
     if loaded > 0 {
         yield_to_clients(call).await;
     }
-    // Documents are offloaded if they did not fit in memory when their index was created.
+    // Documents are on disk if they did not fit in memory when their index was created.
     let documents = keys.iter().take(LOADS_PER_SLICE).flatten();
-    tier::prefetch_keys(call, DbIndex(0), documents.map(|key| &**key)).await;
+    call.prefetch_keys(DbIndex(0), documents.map(|key| &**key)).await;
     prefetch(call.node.keyspace, &call.worker.participant.enter(), keys);
 }
 
@@ -218,7 +217,7 @@ pub(super) async fn read<R>(
     key: &[u8],
     read: impl FnOnce(&mut Db<'_>) -> Option<R>,
 ) -> Option<R> {
-    tier::prefetch_keys(call, DbIndex(0), once(key)).await;
+    call.prefetch_keys(DbIndex(0), once(key)).await;
     call.in_slot(slot_of(key), DbIndex(0), |view, _| read(view)).await
 }
 
@@ -240,7 +239,7 @@ impl Match<'_> {
     ) -> Option<R> {
         loop {
             let key = &self.key;
-            tier::prefetch_keys(call, DbIndex(0), once(&**key)).await;
+            call.prefetch_keys(DbIndex(0), once(&**key)).await;
             let result = call.in_slot(slot_of(key), DbIndex(0), |view, call| {
                 match call.node.search.locate(self.index, (self.locator, key), self.as_of) {
                     Location::Unchanged => {

@@ -9,6 +9,7 @@ mod http;
 mod run;
 mod secrets;
 mod stop;
+mod tier;
 mod timers;
 mod watchdog;
 

@@ -12,14 +12,13 @@ use slotward_indexer as search;
 use slotward_node::cluster::control::{Control, SentinelGroup};
 use slotward_node::cluster::{control, users};
 use slotward_node::execution::command_table::CommandTable;
-use slotward_node::execution::{expiry, tier};
+use slotward_node::execution::expiry;
 use slotward_node::node::feature::Feature;
 use slotward_node::node::{Node, NodeParams, Rebind};
 use slotward_node::persistence::{aof, dir_lock, encryption, loading, saves};
 use slotward_node::{replication, settings};
 use slotward_node_base::platform::{clock, descriptors, machine, memory, threads};
 use slotward_node_base::services::release_marker;
-use slotward_node_base::services::tier::Tier;
 use slotward_node_commands as commands;
 use slotward_node_regions::RegionsFeature;
 use slotward_node_search::SearchFeature;
@@ -32,6 +31,7 @@ use crate::connections::{proxy_ports, tls, worker};
 use crate::host::Host;
 use crate::secrets::ExternalSecrets;
 use crate::stop::{Exit, Signals, wait_for_shutdown};
+use crate::tier::TierFeature;
 use crate::{VERSION, defrag, http, timers};
 
 /// The time at startup during which connections wait in the backlog instead of getting `LOADING`.
@@ -69,7 +69,7 @@ pub fn run(
     })?;
     secrets.apply(&node);
     prepare(&node, &settings)?;
-    tier::start(&node)?;
+    node.features.iter().try_for_each(|feature| feature.open(&node))?;
     let pid_file = PidFile::write(&settings.pidfile)
         .with_context(|| format!("cannot write the pidfile {}", settings.pidfile))?;
     let threads = start_workers(&node, workers)?;
@@ -108,7 +108,6 @@ pub fn run(
         slotward_modules::loaded().into_iter().for_each(slotward_modules::Module::shut_down);
     }
     node.network.listen_sockets.remove_unix();
-    node.tier().into_iter().for_each(Tier::remove_file);
     drop(pid_file);
     tracing::warn!("Slotward is now ready to exit, bye bye...");
     node.process.shutdown.leak_connections();
@@ -152,7 +151,7 @@ pub fn replay_aof(config: Config, folder: &Path, names: &[String]) -> anyhow::Re
 
 /// All features. `region_port` has the sockets of that port, if it is set.
 fn features(region_port: Option<Vec<TcpListener>>) -> Vec<Box<dyn Feature>> {
-    vec![Box::new(SearchFeature), Box::new(RegionsFeature::new(region_port))]
+    vec![Box::new(TierFeature), Box::new(SearchFeature), Box::new(RegionsFeature::new(region_port))]
 }
 
 /// The startup parameters of a node without a configuration file.

@@ -243,6 +243,7 @@ pub(crate) const CRATES: &[Crate] = &[
             "types",
             "resp",
             "config",
+            "tier",
             "keyspace",
             "topology",
             "commands",

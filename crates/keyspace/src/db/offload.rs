@@ -26,6 +26,12 @@ impl<'a> Db<'a> {
         self.stored_entry(key)?.record().map(Record::location)
     }
 
+    /// Whether reading the key's value would block on the disk.
+    #[inline]
+    pub fn needs_disk(&self, key: &Key<'_>) -> bool {
+        self.keyspace.tiering().is_some() && self.offloaded_at(key).is_some()
+    }
+
     /// Moves the key's value to the tier, if it is eligible. Returns the memory that this frees.
     ///
     /// # Errors

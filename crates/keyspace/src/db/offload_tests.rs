@@ -195,7 +195,6 @@ type Contents = BTreeMap<Vec<u8>, (u8, Option<UnixMillis>)>;
 #[derive(Default)]
 struct Sink {
     contents: Mutex<Contents>,
-    offloaded: Mutex<OffloadedEntries>,
 }
 
 impl SnapshotSink for Sink {
@@ -208,10 +207,6 @@ impl SnapshotSink for Sink {
 
     fn large(&self, _: LargeEntry) {
         unreachable!("the values are small");
-    }
-
-    fn offloaded(&self, db: DbIndex, entry: OffloadedEntry<'_>) {
-        self.offloaded.lock().add(db, entry);
     }
 }
 
@@ -254,8 +249,7 @@ fn a_snapshot_has_each_key_once_as_it_began_while_values_move_and_change() {
         }
     }
     while keyspace.walk_snapshot(id, &mut cursor, 100) != WalkStep::Done {}
-    keyspace.end_snapshot(id);
-    let offloaded = std::mem::take(&mut *sink.offloaded.lock());
+    let offloaded = keyspace.end_snapshot(id);
     let Ok(()) = offloaded.read(keyspace, |db, entry| {
         sink.group(db, &mut std::iter::once(*entry));
         Ok::<_, Infallible>(())

@@ -21,10 +21,6 @@ type Contents = BTreeMap<(DbIndex, Vec<u8>), (u64, Option<UnixMillis>)>;
 struct CollectingSink(Mutex<Contents>);
 
 impl SnapshotSink for CollectingSink {
-    fn offloaded(&self, _: DbIndex, _: OffloadedEntry<'_>) {
-        unreachable!("the keyspace has no tier");
-    }
-
     fn group(&self, db: DbIndex, entries: &mut dyn Iterator<Item = EntryRef<'_>>) {
         for entry in entries {
             let number = match entry.value {
@@ -163,7 +159,7 @@ impl Fixture {
         let walked = &mut self.running[index];
         if self.keyspace.walk_snapshot(walked.id, &mut walked.cursor, budget) == WalkStep::Done {
             let done = self.running.swap_remove(index);
-            self.keyspace.end_snapshot(done.id);
+            drop(self.keyspace.end_snapshot(done.id));
             assert_eq!(*done.sink.0.lock(), done.want);
         }
     }
@@ -276,7 +272,7 @@ fn running_snapshots_survive_renumbering() {
         world.walk(0, 3);
         if world.running.len() > 5 {
             let last = world.running.pop().unwrap();
-            world.keyspace.end_snapshot(last.id);
+            drop(world.keyspace.end_snapshot(last.id));
         }
     }
     world.finish();
@@ -288,7 +284,7 @@ fn ended_snapshot_receives_no_entries() {
     world.put(DbIndex(0), 1, 1);
     world.begin();
     let mut ended = world.running.pop().unwrap();
-    world.keyspace.end_snapshot(ended.id);
+    drop(world.keyspace.end_snapshot(ended.id));
     world.put(DbIndex(0), 1, 2);
     assert_eq!(world.keyspace.walk_snapshot(ended.id, &mut ended.cursor, 100), WalkStep::Done);
     assert!(ended.sink.0.lock().is_empty());
@@ -322,7 +318,7 @@ fn walk_is_consistent_under_concurrent_writes() {
             }
             while keyspace.walk_snapshot(id, &mut cursor, 5) != WalkStep::Done {}
         });
-        world.keyspace.end_snapshot(id);
+        drop(world.keyspace.end_snapshot(id));
         assert_eq!(*sink.0.lock(), want);
         // Reset to a known state for the next round.
         drop(world.keyspace.flush(DbSet::All));
@@ -350,7 +346,7 @@ fn walk_can_be_restricted_to_slots() {
     let id = world.keyspace.begin_snapshot(sink.clone());
     let mut cursor = WalkCursor::within(wanted.into());
     while world.keyspace.walk_snapshot(id, &mut cursor, 7) != WalkStep::Done {}
-    world.keyspace.end_snapshot(id);
+    drop(world.keyspace.end_snapshot(id));
     assert_eq!(*sink.0.lock(), want);
 }
 
@@ -362,8 +358,6 @@ struct ContendingSink {
 }
 
 impl SnapshotSink for ContendingSink {
-    fn offloaded(&self, _: DbIndex, _: OffloadedEntry<'_>) {}
-
     fn group(&self, _db: DbIndex, entries: &mut dyn Iterator<Item = EntryRef<'_>>) {
         self.buckets.fetch_add(1, Ordering::Relaxed);
         self.entries.fetch_add(entries.count(), Ordering::Relaxed);

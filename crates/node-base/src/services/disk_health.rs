@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::io::{self, IoSlice, Write};
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -144,9 +144,11 @@ pub struct DiskHealth {
     /// A periodic write, so that an idle node knows its disk too.
     pub probe: Arc<DiskUser>,
     /// The writes to the tier.
-    pub tier: Arc<DiskUser>,
+    pub(crate) tier: Arc<DiskUser>,
     /// The threads that read offloaded values.
-    pub tier_readers: Mutex<Vec<Arc<DiskUser>>>,
+    tier_readers: Mutex<Vec<Arc<DiskUser>>>,
+    /// Whether a read of one of them has been pending for `disk-timeout-ms`.
+    pub(crate) is_read_hung: Arc<AtomicBool>,
     /// The duration of the last probe, in milliseconds.
     pub probe_ms: AtomicU64,
     caches: Arc<CacheWriter>,
@@ -162,6 +164,7 @@ impl Default for DiskHealth {
             probe: DiskUser::new("the data directory"),
             tier: DiskUser::new(TIER_FILE),
             tier_readers: Mutex::default(),
+            is_read_hung: Arc::default(),
             probe_ms: AtomicU64::new(0),
             caches: Arc::default(),
             fault: Mutex::default(),
@@ -210,8 +213,16 @@ impl DiskHealth {
         }
     }
 
-    /// Publishes the verdict.
-    pub fn set_fault(&self, fault: Option<DiskFault>) {
+    /// The error of a writer other than those of the AOF and of snapshots.
+    pub fn other_fault(&self) -> Option<DiskFault> {
+        [&self.state, &self.probe, &self.tier].into_iter().find_map(|user| user.fault())
+    }
+
+    /// Publishes the verdict, which was reached with this `timeout`.
+    pub fn set_fault(&self, fault: Option<DiskFault>, timeout: Millis) {
+        let is_read_hung = fault.as_ref().is_some_and(|fault| fault.status == DiskStatus::Hung)
+            && self.tier_readers.lock().iter().any(|reader| reader.blocked_for() >= timeout);
+        self.is_read_hung.store(is_read_hung, Ordering::Relaxed);
         *self.fault.lock() = fault;
     }
 }

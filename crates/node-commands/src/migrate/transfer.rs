@@ -12,7 +12,6 @@ use slotward_commands::{CmdError, EventClass};
 use slotward_keyspace::{Db, Locked, Str, ValueRef, Watch};
 use slotward_node::cluster::open_slots::InFlightKey;
 use slotward_node::execution::call::{CommandResult, NodeCall};
-use slotward_node::execution::tier;
 use slotward_node_base::platform::clock;
 use slotward_resp::{OwnedArgs, Value};
 use slotward_types::slot_of;
@@ -99,7 +98,7 @@ impl Transfer<'_> {
         linked: &mut Vec<PendingKey>,
     ) -> Result<Vec<PendingKey>, CmdError> {
         let worker = call.worker;
-        tier::try_prefetch_keys(call, keys.iter().map(|key| &key.name[..])).await?;
+        call.try_prefetch_keys(keys.iter().map(|key| &key.name[..])).await?;
         let mut batch = Vec::new();
         let mut changed = Vec::new();
         for key in keys {

@@ -10,7 +10,6 @@ use slotward_keyspace::DbIndex;
 use slotward_node::Node;
 use slotward_node::execution::apply::{Applier, ApplyError, BatchApplier, slot_of_unit};
 use slotward_node_base::platform::clock;
-use slotward_node_base::services::tier::TierStatus;
 use slotward_regions::{Block, Entry, LinkId, Record, Scope};
 use slotward_replication::{StreamParser, Unit};
 use slotward_resp::{Args, encode_command};
@@ -232,8 +231,8 @@ impl Follower {
         let allocates = |(_, argv): &(DbIndex, Args<'_>)| matches!(node.commands.find_logged(*argv), CommandLookup::Command(id) if node.commands.info(id).flags.contains(Flags::DENYOOM));
         maxmemory > 0
             && node.memory_counted() > maxmemory
-            // The applier waits for offloading.
-            && !node.is_tier(TierStatus::Working)
+            // The applier waits for that memory.
+            && !node.frees_memory_by_itself()
             && commands.iter().any(allocates)
             && node.measure_memory() > maxmemory
     }

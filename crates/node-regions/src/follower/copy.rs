@@ -51,7 +51,7 @@ impl Follower {
     async fn has_room(&self, slots: &SlotRanges, bytes: u64) -> bool {
         let maxmemory = self.memory_max();
         let fits = |added: u64| {
-            let added = added.saturating_sub(self.node.tier_free_bytes());
+            let added = self.node.memory_needed_for(added);
             added == 0 || self.node.measure_memory().saturating_add(added) <= maxmemory
         };
         maxmemory == 0

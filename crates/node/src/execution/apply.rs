@@ -21,16 +21,16 @@ use slotward_resp::Args;
 use slotward_types::{Slot, UnixMillis, slot_of};
 use smallvec::SmallVec;
 
-use crate::execution::blocking;
 use crate::execution::call::{CommandResult, Exec, Handler, NodeCall};
 use crate::execution::conn::Conn;
 use crate::execution::locking::{self, ExclusiveGuard};
 use crate::execution::script::module::{ModuleReplay, needs_exclusive};
-use crate::execution::snapshot_refs;
 use crate::execution::tier::{self, Prepared, StreamCommand};
 use crate::execution::transaction::follows_cross_slot_rules;
 use crate::execution::worker::{PooledScratch, Worker};
+use crate::execution::{blocking, snapshot_refs};
 use crate::node::Node;
+use crate::node::capacity::CapacityError;
 use crate::node::live::LiveSettings;
 
 /// A batch of slow commands lets the thread's other tasks run this often.
@@ -80,7 +80,7 @@ impl ApplyError {
     }
 
     fn interrupted() -> ApplyError {
-        let why = "the disk of tier-dir does not respond".to_owned();
+        let why = CapacityError::Hung.to_string();
         ApplyError { name: String::new(), why, is_partial: false, is_interrupted: true }
     }
 
@@ -221,7 +221,7 @@ pub(crate) enum OnHang {
 
 /// See [`tier::prepare_to_apply`]. Returns `None` if it was interrupted. Does nothing without a tier.
 #[inline]
-async fn prepare_tier<'a>(
+async fn read_ahead<'a>(
     worker: &Worker,
     units: impl ExactSizeIterator<Item = impl Iterator<Item = StreamCommand<'a>>>,
     on_hang: OnHang,
@@ -297,7 +297,7 @@ impl<'w> Applier<'w> {
             if worker.node.keyspace.has_snapshots() {
                 self.wait_for_loans(batch, unit).await;
             }
-            let Some(_values) = prepare_tier(worker, once(batch.calls(unit)), self.on_hang).await
+            let Some(_values) = read_ahead(worker, once(batch.calls(unit)), self.on_hang).await
             else {
                 failures.push(Failure { unit, error: ApplyError::interrupted() });
                 return;
@@ -373,7 +373,7 @@ impl<'w> Applier<'w> {
         after: impl FnOnce(),
     ) {
         let calls = commands.iter().map(|command| (command.id, command.db, command.argv));
-        let _values = prepare_tier(self.worker, once(calls), OnHang::Wait).await;
+        let _values = read_ahead(self.worker, once(calls), OnHang::Wait).await;
         let (_barrier, guard) = self.worker.lock(commands[0].key.slot).await;
         let mut locked = Locked::from(guard);
         self.run_in_slot(commands, &mut locked);
@@ -417,7 +417,7 @@ impl<'w> Applier<'w> {
             CommandLookup::Command(id) => Some((id, *db, *argv)),
             _ => None,
         });
-        let Some(_values) = prepare_tier(self.worker, once(calls), self.on_hang).await else {
+        let Some(_values) = read_ahead(self.worker, once(calls), self.on_hang).await else {
             self.failure.get_or_insert_with(ApplyError::interrupted);
             return false;
         };

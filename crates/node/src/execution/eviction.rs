@@ -44,7 +44,7 @@ const OVERSHOOT_BYTES_MIN: u64 = 4 << 20;
 /// Smaller evicted values are freed immediately, which is faster than waiting for another thread.
 const LAZY_FREE_BYTES_MIN: usize = 256 << 10;
 /// Delay before retrying eviction that is waiting.
-pub(super) const RETRY_DELAY: Duration = Duration::from_millis(1);
+pub const RETRY_DELAY: Duration = Duration::from_millis(1);
 
 /// The state of a node's memory after an attempt to enforce `maxmemory`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -60,7 +60,7 @@ pub enum MemoryStatus {
 }
 
 /// Whether this node currently removes keys to stay within `maxmemory`.
-pub(super) fn is_enforced(node: &Node) -> bool {
+pub fn is_enforced(node: &Node) -> bool {
     node.live.load().maxmemory > 0
         && node.may_delete_keys()
         && !node.persistence.loading.is_active()

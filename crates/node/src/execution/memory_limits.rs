@@ -47,8 +47,8 @@ impl ExecutionContext<'_> {
         let limit = live.atomic_memory_limit;
         if flags.contains(Flags::DENYOOM) && self.admission.limits_memory {
             // A refused write breaks atomicity, so only data that could never be kept count.
-            // The offloaded values of commands that were admitted may come on top of those.
-            let shares = if self.node.tier().is_some() { 2 } else { 1 };
+            // The values that admitted commands read from the disk may come on top of those.
+            let shares = if self.node.can_exceed_memory() { 2 } else { 1 };
             let excess_max = (limit.bytes as u64).saturating_mul(shares);
             let ceiling = || self.node.memory_target(live.maxmemory).saturating_add(excess_max);
             if memory::allocated() > ceiling() && self.node.keyspace.memory_used() > ceiling() {

@@ -17,14 +17,10 @@ use crate::execution::batch::Batch;
 use crate::execution::conn::CloseReason;
 use crate::execution::context::{Flow, Wait};
 use crate::execution::locking::{self, ExclusiveGuard};
-use crate::execution::node_command;
 use crate::execution::pipeline::{Origin, Request};
 use crate::execution::prepare::{PreparedCommand, slots_of};
 use crate::execution::pubsub::deliver_pending;
-use crate::execution::script;
-use crate::execution::snapshot_refs;
-use crate::execution::tier;
-use crate::execution::transaction;
+use crate::execution::{node_command, script, snapshot_refs, transaction};
 use crate::node::Node;
 
 /// A command of the batch, with the buffers that its request borrows. They leave the batch while the
@@ -132,8 +128,8 @@ pub(crate) async fn wait(
             snapshot_refs::wait(&batch.worker.node, loan, || false).await;
             batch.refresh_admission().map(|()| false)
         }
-        Wait::Load => tier::wait_for_values(batch, stream, buffer, index).await,
-        Wait::Room => tier::wait_for_room(batch, stream).await.map(|()| false),
+        Wait::Load => batch.wait_for_values(stream, buffer, index).await,
+        Wait::Room => batch.wait_for_room(stream).await.map(|()| false),
         Wait::Exec => {
             if batch.worker.node.pause.data_mode() != Paused::Nothing {
                 deliver_pending(batch.worker);

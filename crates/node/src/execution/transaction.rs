@@ -119,7 +119,7 @@ enum Attempt {
     Retry,
     /// Nothing has run: a pause is in effect. The flag is that of [`Wait::Pause`].
     Paused(bool),
-    /// Nothing has run: it needs offloaded values, or earlier replies must be sent first.
+    /// Nothing has run: a check has made it wait, or earlier replies must be sent first.
     AdmitAgain,
 }
 

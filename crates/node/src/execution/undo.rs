@@ -60,8 +60,8 @@ struct SavedCopy {
 struct CopyRule {
     /// A read changes only keys with expired data.
     is_write: bool,
-    /// Whether a value may be read from the tier for its copy.
-    reads_tier: bool,
+    /// Whether a value may be read from the disk for its copy.
+    reads_disk: bool,
 }
 
 impl UndoLog {
@@ -79,7 +79,7 @@ impl UndoLog {
         {
             return true;
         }
-        if self.bytes_left <= 0 || (!rule.reads_tier && db.offloaded_at(&key).is_some()) {
+        if self.bytes_left <= 0 || (!rule.reads_disk && db.needs_disk(&key)) {
             return false;
         }
         let allocated = thread_allocated_bytes();
@@ -157,8 +157,8 @@ impl ExecutionContext<'_> {
         }
 
         // Running in parallel is worth a read from the disk, but a possible interruption is not.
-        let reads_tier = self.node.tier().is_none() || self.conn.speculation.is_some();
-        let rule = CopyRule { is_write, reads_tier };
+        let reads_disk = self.conn.speculation.is_some();
+        let rule = CopyRule { is_write, reads_disk };
         let policy = ExpiryPolicy::Ignore;
         let limits = &admission.live.data.limits;
         let db = Db::new(self.node.keyspace, locked, self.conn.db, admission.now, policy, limits);

@@ -25,6 +25,14 @@ pub trait Feature: Send + Sync {
         None
     }
 
+    /// Prepares what a load of the data needs. The workers have not started.
+    ///
+    /// # Errors
+    /// If the node must not start.
+    fn open(&self, _node: &Arc<Node>) -> anyhow::Result<()> {
+        Ok(())
+    }
+
     /// Starts the feature's tasks. The data are loaded, and replication has not started.
     ///
     /// # Errors

@@ -42,7 +42,7 @@ pub struct MemoryState {
     overhead: AtomicI64,
     /// Monotonic time at which a snapshot was last seen running; 0 once it has drained.
     snapshot_seen_at: AtomicU64,
-    /// The snapshots that have left the keyspace, but still write the values of the tier.
+    /// The snapshots that have left the keyspace, but still write their remaining entries.
     pub(crate) finishing_snapshots: AtomicU64,
 }
 
@@ -98,11 +98,11 @@ impl Node {
     }
 
     /// Buffers of replicas, snapshots and clients, which eviction would enlarge,
-    /// [`WorkingMemory`], and the values that waiting commands have read from the tier.
+    /// [`WorkingMemory`], and [`Node::prefetched_bytes`].
     pub fn memory_not_counted(&self) -> u64 {
         let live = self.live.load();
         let working = WorkingMemory::total().min(working_memory_max(&live));
-        let prefetched = self.tier().map_or(0, |tier| tier.prefetched_bytes());
+        let prefetched = self.prefetched_bytes();
         let buffers =
             self.replica_lag_bytes() + self.persistence.pressure.bytes() + working + prefetched;
         (buffers + self.client_bytes_not_counted(&live)).max(self.snapshot_bytes())

@@ -1,5 +1,6 @@
 //! The node: everything that its workers, its replication and its control plane share.
 
+pub mod capacity;
 pub(crate) mod cluster_change;
 pub(crate) mod directory;
 pub mod feature;
@@ -330,7 +331,7 @@ impl Node {
     }
 
     /// Returns a worker's RNG seed.
-    pub(crate) fn seed_for(&self, worker: usize) -> u64 {
+    pub fn seed_for(&self, worker: usize) -> u64 {
         self.workers.seed.wrapping_add((worker as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15))
     }
 

@@ -12,22 +12,22 @@ use slotward_tier::Store;
 use slotward_types::UnixMillis;
 
 use crate::node::Node;
-use crate::node::live::spare_memory;
 
-/// Shares of `maxmemory`: below the first, any value may enter memory. Above the second, values are
-/// offloaded. The third leaves room for the write buffers.
+/// Below this share of `maxmemory`, any value may enter memory.
 const AMPLE_PERCENT: u64 = 85;
-pub(crate) const OFFLOAD_PERCENT: u64 = 90;
+/// Above this share, values are offloaded.
+pub const OFFLOAD_PERCENT: u64 = 90;
+/// Above this share, the rest is for the write buffers.
 const TIGHT_PERCENT: u64 = 97;
 /// The share of its capacity that the tier can fill with values, whatever garbage it has.
 const USABLE_PERCENT: u64 = 75;
 
 /// A time at which no key is about to expire. A node that cannot delete expired keys or refuse
 /// writes must offload such keys too.
-pub(crate) const BEFORE_ALL_EXPIRIES: UnixMillis = UnixMillis(0);
+pub const BEFORE_ALL_EXPIRIES: UnixMillis = UnixMillis(0);
 
 /// A share of `maxmemory`.
-pub(crate) fn percent_of(bytes: u64, percent: u64) -> u64 {
+pub fn percent_of(bytes: u64, percent: u64) -> u64 {
     bytes / 100 * percent
 }
 
@@ -39,7 +39,7 @@ impl Node {
     }
 
     /// Opens the tier if there is a `tier-dir`. Call before any data is loaded.
-    pub(crate) fn open_tier(self: &Arc<Self>) -> anyhow::Result<()> {
+    pub fn open_tier(self: &Arc<Self>) -> anyhow::Result<()> {
         let live = self.live.load();
         if live.settings.tier_dir.is_empty() {
             return Ok(());
@@ -53,7 +53,7 @@ impl Node {
 
     /// Whether there is a tier with this status.
     #[inline]
-    pub fn is_tier(&self, status: TierStatus) -> bool {
+    pub(crate) fn is_tier(&self, status: TierStatus) -> bool {
         self.tier().is_some_and(|tier| tier.status() == status)
     }
 
@@ -67,38 +67,16 @@ impl Node {
         maxmemory > 0 && self.memory_counted() > maxmemory && self.measure_memory() > maxmemory
     }
 
-    /// The size of the keys and values, in memory and in the tier.
-    pub fn data_bytes(&self) -> u64 {
-        self.keyspace.memory_used() + self.tier().map_or(0, |tier| tier.store.live_bytes())
-    }
-
     /// The size of the values that the tier can be relied on to hold.
     pub fn tier_usable_bytes(&self) -> u64 {
         self.tier().map_or(0, |tier| percent_of(tier.store.usage().capacity_bytes, USABLE_PERCENT))
     }
 
-    /// What is left of [`Node::tier_usable_bytes`].
-    pub fn tier_free_bytes(&self) -> u64 {
-        let used = self.tier().map_or(0, |tier| tier.store.live_bytes());
-        self.tier_usable_bytes().saturating_sub(used)
-    }
-
     /// Whether a query or a blocked command reads the key's value where it cannot wait for the disk.
-    pub(crate) fn must_stay_in_memory(&self, db: DbIndex, key: &[u8], kind: Kind) -> bool {
+    pub fn must_stay_in_memory(&self, db: DbIndex, key: &[u8], kind: Kind) -> bool {
         let is_indexed =
             db == DbIndex(0) && matches!(kind, Kind::Hash | Kind::Json) && self.search.covers(key);
         is_indexed || self.tier().is_some_and(|tier| tier.pins.contains(key))
-    }
-
-    /// Whether the tier is full, and the values that do not fit have nearly used up the memory of the
-    /// machine or container. A replica may exceed `maxmemory`, but its master can have many times that.
-    pub(crate) fn is_tier_overflowing(&self) -> bool {
-        let Some(tier) = self.tier() else { return false };
-        let live = self.live.load();
-        let available = live.machine.available_memory();
-        let limit = slotward_system::safe_maxmemory(available)
-            .max(live.maxmemory + spare_memory(&live.machine, live.maxmemory));
-        available > 0 && self.memory_counted() > limit && tier.store.is_full()
     }
 
     /// Ends a node with a tier that finds itself in an active region, whose merges read values in

@@ -31,15 +31,9 @@ pub fn tick(node: &Node, elapsed: Millis) {
     node.persistence
         .aof
         .set_hung(status == DiskStatus::Hung && disk.aof.blocked_for() >= aof_wait_max);
-    if let Some(tier) = node.tier() {
-        let timeout = Millis(settings.disk_timeout_ms);
-        let is_hung = status == DiskStatus::Hung
-            && disk.tier_readers.lock().iter().any(|reader| reader.blocked_for() >= timeout);
-        tier.is_read_hung.store(is_hung, Ordering::Relaxed);
-    }
     let has_changed = status != disk.status();
     let last_directory = disk.directory(&settings);
-    disk.set_fault(fault);
+    disk.set_fault(fault, Millis(settings.disk_timeout_ms));
     match status {
         _ if !has_changed => {}
         DiskStatus::Healthy => tracing::warn!("the disk of {last_directory} works again"),
@@ -85,12 +79,7 @@ fn find_error(node: &Node, settings: &Settings) -> Option<DiskFault> {
     let disk = &node.persistence.disk;
     let snapshots =
         || disk.snapshots.fault().filter(|_| node.persistence.saves.refuses_writes(settings));
-    disk.aof
-        .fault()
-        .or_else(snapshots)
-        .or_else(|| disk.state.fault())
-        .or_else(|| disk.probe.fault())
-        .or_else(|| disk.tier.fault())
+    disk.aof.fault().or_else(snapshots).or_else(|| disk.other_fault())
 }
 
 /// Waits until the disk is known to hang.

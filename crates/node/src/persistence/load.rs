@@ -18,7 +18,8 @@ use slotward_types::{ReplId, ReplOffset, Slot, UnixMillis};
 use smallvec::SmallVec;
 
 use super::parts::LoadedParts;
-use super::spill::Spill;
+use crate::execution::tier::Spill;
+use crate::node::capacity::CapacityError;
 use crate::node::live::LiveSettings;
 use crate::state::loading::LoadProgress;
 
@@ -78,8 +79,8 @@ pub enum LoadError {
     #[error(transparent)]
     Note(#[from] slotward_crdt::Error),
     /// The data fit neither in memory nor on disk.
-    #[error("the tier is full, and memory has no room for more; raise tier-size, or free its disk")]
-    TierFull,
+    #[error(transparent)]
+    Capacity(#[from] CapacityError),
     /// The temporary file cannot be written.
     #[error("cannot write the snapshot to a temporary file: {0}")]
     Spool(std::io::Error),
@@ -114,7 +115,7 @@ impl LoadError {
             | LoadError::Function(_)
             | LoadError::Search(_)
             | LoadError::Note(_)
-            | LoadError::TierFull => true,
+            | LoadError::Capacity(_) => true,
             LoadError::Spool(_) | LoadError::ThreadExited | LoadError::Stopped => false,
         }
     }

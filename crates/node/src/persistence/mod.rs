@@ -10,4 +10,3 @@ pub(crate) mod parts;
 pub mod rollback;
 pub mod saves;
 pub(crate) mod snapshot;
-mod spill;

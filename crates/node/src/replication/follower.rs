@@ -26,6 +26,7 @@ use tokio::time::{Instant, timeout};
 use crate::execution::apply::{ApplyError, BatchApplier, OnHang};
 use crate::execution::worker::Worker;
 use crate::node::Node;
+use crate::node::capacity::CapacityError;
 use crate::persistence::load::LoadError;
 use crate::replication::backoff::ReconnectBackoff;
 use crate::replication::stream::{Streaming, progress_ticks};
@@ -60,8 +61,8 @@ pub(super) enum LinkError {
     Stream(#[from] StreamError),
     #[error(transparent)]
     Apply(#[from] ApplyError),
-    #[error("the disk of tier-dir does not respond")]
-    TierHung,
+    #[error(transparent)]
+    Capacity(#[from] CapacityError),
     #[error("{0:#}")]
     Rollback(anyhow::Error),
 }

@@ -12,6 +12,7 @@ use slotward_node_base::services::regions::POSITIONS_AUX;
 use tokio::sync::oneshot;
 
 use crate::node::Node;
+use crate::node::capacity::CapacityError;
 use crate::node::live::LiveSettings;
 use crate::persistence::load::{self, ExpiredKeyPolicy, LoadError, RdbMetadata, STREAM_DB_AUX};
 use crate::persistence::parts::LoadedParts;
@@ -91,11 +92,11 @@ pub(super) fn start(
                 room_maker.make_room(current.clone())?;
             }
             node.replication.work_steps.fetch_add(1, Ordering::Relaxed);
-            is_overflowing |= node.is_tier_overflowing();
+            is_overflowing |= node.is_overflowing();
             if is_overflowing || is_cancelled() { None } else { chunks() }
         };
         load(keyspace, &live, ChunkReader::new(next), &current.progress)
-            .map_err(|error| if is_overflowing { LoadError::TierFull } else { error })
+            .map_err(|error| if is_overflowing { CapacityError::Overflowing.into() } else { error })
     })
 }
 

@@ -44,8 +44,7 @@ impl LoadPlan {
             "on-empty-db" => {
                 (0..node.keyspace.databases()).all(|db| node.keyspace.dbsize(DbIndex(db)) == 0)
             }
-            // A tier makes room by moving values to its disk.
-            _ => node.tier().is_some() || old_bytes + expected_bytes <= ceiling,
+            _ => node.can_exceed_memory() || old_bytes + expected_bytes <= ceiling,
         };
         if may_swap {
             return LoadPlan::SWAP;

@@ -14,7 +14,6 @@ use std::time::Duration;
 use slotward_failover::{LeasePing, NodeEvent};
 use slotward_keyspace::DbIndex;
 use slotward_node_base::platform::clock;
-use slotward_node_base::services::tier::TierStatus;
 use slotward_regions::Record;
 use slotward_replication::{Freshness, LinkDecoder, LinkEvent, StreamParser, Target, Unit};
 use slotward_resp::{Args, encode_command};
@@ -28,7 +27,7 @@ use crate::execution::apply::{Applier, ApplyError, BatchApplier, Failure, OnHang
 use crate::execution::script;
 use crate::execution::worker::Worker;
 use crate::node::Node;
-use crate::persistence::load::LoadError;
+use crate::node::capacity::CapacityError;
 use crate::replication::follower::{Follower, LinkError, TICK, TargetReceiver};
 use crate::replication::wire::Wire;
 use crate::replication::{INDEXING_OPTION, verify};
@@ -90,13 +89,12 @@ impl Streaming<'_> {
         self.apply_received().await?;
         loop {
             let link = self.follower.link();
-            let is_overflowing = self.follower.node.is_tier_overflowing();
+            let is_overflowing = self.follower.node.is_overflowing();
             if is_overflowing && !std::mem::replace(&mut has_logged_overflow, true) {
-                tracing::error!("replication is paused: {}", LoadError::TierFull);
+                tracing::error!("replication is paused: {}", CapacityError::Overflowing);
             }
-            // A replica cannot refuse writes, so its stream waits until the tier works again.
-            let is_paused =
-                is_overflowing || self.follower.node.is_above_limit_with_tier(TierStatus::Stalled);
+            // A replica cannot refuse writes, so its stream waits until it can store them.
+            let is_paused = is_overflowing || self.follower.node.is_storage_stalled();
             let has_progress =
                 self.follower.node.replication.log.end() > self.last_ack.get().offset;
             tokio::select! {
@@ -210,7 +208,7 @@ impl Streaming<'_> {
             // The data matches the log, so the next link can resume.
             Err(LinkError::Apply(error)) if error.is_interrupted => {
                 self.follower.node.replication.wake();
-                return Err(LinkError::TierHung);
+                return Err(CapacityError::Hung.into());
             }
             Err(error) => {
                 if let LinkError::Apply(apply_error) = &error {

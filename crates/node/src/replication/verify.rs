@@ -9,8 +9,7 @@ use parking_lot::Mutex;
 use slotward_commands::DigestScope;
 use slotward_crdt::Clock;
 use slotward_keyspace::{
-    DbIndex, EntryRef, Keyspace, LargeEntry, OffloadedEntries, OffloadedEntry, SnapshotId,
-    SnapshotSink, WalkCursor, WalkStep,
+    DbIndex, EntryRef, LargeEntry, SnapshotId, SnapshotSink, WalkCursor, WalkStep,
 };
 use slotward_node_base::platform::threads::Yielder;
 use slotward_node_base::services::pause::Paused;
@@ -74,7 +73,6 @@ impl Job {
             scope: node.digest_scope(),
             mark,
             large_entries: Mutex::default(),
-            offloaded: Mutex::default(),
             pressure: node.persistence.pressure.clone(),
         });
         Job { node: node.clone(), snapshot: node.keyspace.begin_snapshot(sink.clone()), sink }
@@ -105,7 +103,7 @@ impl Job {
             if step == WalkStep::Done {
                 // The job is wanted for as long as anything but this thread refers to its outcome.
                 let is_wanted = || Arc::strong_count(&outcome) > 1;
-                if !self.sink.add_offloaded(self.node.keyspace, is_wanted) {
+                if !self.finish(is_wanted) {
                     return;
                 }
                 let summary = std::mem::take(&mut *self.sink.summary.lock());
@@ -115,11 +113,21 @@ impl Job {
             yielder.after_walk(step);
         }
     }
+
+    /// Hashes the entries that the scan has left. Returns false if it has stopped early.
+    fn finish(&self, is_wanted: impl Fn() -> bool) -> bool {
+        let keyspace = self.node.keyspace;
+        let outcome = keyspace.end_snapshot(self.snapshot).read(keyspace, |db, entry| {
+            self.sink.group(db, &mut std::iter::once(*entry));
+            is_wanted().then_some(()).ok_or(())
+        });
+        outcome.is_ok()
+    }
 }
 
 impl Drop for Job {
     fn drop(&mut self) {
-        self.node.keyspace.end_snapshot(self.snapshot);
+        drop(self.node.keyspace.end_snapshot(self.snapshot));
     }
 }
 
@@ -149,21 +157,10 @@ struct Sink {
     scope: DigestScope,
     summary: Mutex<Summary>,
     large_entries: Mutex<Vec<(LargeEntry, PendingEntry)>>,
-    offloaded: Mutex<OffloadedEntries>,
     pressure: Arc<Pressure>,
 }
 
 impl Sink {
-    /// Hashes the values in the tier. Returns false if it has stopped early.
-    fn add_offloaded(&self, keyspace: &Keyspace, is_wanted: impl Fn() -> bool) -> bool {
-        let offloaded = std::mem::take(&mut *self.offloaded.lock());
-        let outcome = offloaded.read(keyspace, |db, entry| {
-            self.group(db, &mut std::iter::once(*entry));
-            is_wanted().then_some(()).ok_or(())
-        });
-        outcome.is_ok()
-    }
-
     /// Hashes the values that would take too long under their slot's lock.
     fn add_large_entries(&self) {
         self.pressure.record_progress();
@@ -179,7 +176,7 @@ impl Sink {
 
 impl SnapshotSink for Sink {
     fn group(&self, db: DbIndex, entries: &mut dyn Iterator<Item = EntryRef<'_>>) {
-        for entry in entries.filter(|entry| self.mark.slots.contains(slot_of(entry.key))) {
+        for entry in entries.filter(|entry| self.includes(entry.key)) {
             if let Some(key) = KeyDigest::of_entry(&self.mark, self.scope, db, &entry) {
                 self.summary.lock().add(key);
             }
@@ -187,14 +184,12 @@ impl SnapshotSink for Sink {
     }
 
     fn large(&self, entry: LargeEntry) {
-        if self.mark.slots.contains(slot_of(&entry.key)) {
+        if self.includes(&entry.key) {
             self.large_entries.lock().push((entry, self.pressure.add_large_entry()));
         }
     }
 
-    fn offloaded(&self, db: DbIndex, entry: OffloadedEntry<'_>) {
-        if self.mark.slots.contains(slot_of(entry.key)) {
-            self.offloaded.lock().add(db, entry);
-        }
+    fn includes(&self, key: &[u8]) -> bool {
+        self.mark.slots.contains(slot_of(key))
     }
 }

@@ -1,6 +1,6 @@
 //! A node's tier: its store, and the state that workers share with the threads that fill it.
 //!
-//! `execution::tier` offloads, loads and compacts.
+//! `tier` in the server offloads and compacts, and `execution::tier` in the node loads.
 
 mod file;
 mod lanes;
@@ -85,9 +85,7 @@ pub struct Tier {
     /// Whether sampling finds next to nothing to offload. Writers then offload their own values.
     pub is_exhausted: AtomicBool,
     /// Whether a read has been pending for `disk-timeout-ms`.
-    pub is_read_hung: AtomicBool,
-    /// Whether the script that holds the multi-slot lock waits for a read.
-    pub delays_multi_slot_lock: AtomicBool,
+    pub is_read_hung: Arc<AtomicBool>,
     /// The keys whose values must stay in memory.
     pub pins: Pins,
     /// Limits concurrent reads.
@@ -130,8 +128,7 @@ impl Tier {
             promotion_score: AtomicU64::new(u64::MAX),
             spares_offloaded: AtomicBool::new(false),
             eviction_floor_bytes: AtomicU64::new(0),
-            is_read_hung: AtomicBool::new(false),
-            delays_multi_slot_lock: AtomicBool::new(false),
+            is_read_hung: disk.is_read_hung.clone(),
             pins: Pins::default(),
             lanes: Lanes::new(),
             is_exhausted: AtomicBool::new(false),

@@ -7,8 +7,8 @@ use std::sync::atomic::Ordering;
 
 use parking_lot::Mutex;
 use slotward_keyspace::{
-    DbIndex, EntryRef, Frozen, FrozenTable, Keyspace, Kind, LargeEntry, OffloadedEntries,
-    OffloadedEntry, SnapshotSink, ValueRef, WalkCursor, WalkStep,
+    DbIndex, EntryRef, Frozen, FrozenTable, Kind, LargeEntry, SnapshotSink, ValueRef, WalkCursor,
+    WalkStep,
 };
 use slotward_node_base::platform::threads::{Yielder, allow_preemption};
 use slotward_node_base::services::pressure::{PendingEntry, Pressure};
@@ -56,7 +56,6 @@ pub async fn begin<T>(
         slots: slots.clone(),
         out: Mutex::default(),
         large_entries: Mutex::default(),
-        offloaded: Mutex::default(),
         progress,
         pressure: node.persistence.pressure.clone(),
     });
@@ -90,13 +89,20 @@ pub async fn begin<T>(
             is_open = sink.send_part(bytes_min, &mut send_part);
             yielder.after_walk(step);
         }
-        keyspace.end_snapshot(id);
-        if is_open && sink.send_offloaded(keyspace, &mut send_part) {
+        let remaining = keyspace.end_snapshot(id);
+        let send_entry = |db, entry: &EntryRef<'_>| {
+            sink.group(db, &mut std::iter::once(*entry));
+            sink.send_part(PART_BYTES, &mut send_part).then_some(()).ok_or(())
+        };
+        if is_open
+            && remaining.read(keyspace, send_entry).is_ok()
+            && sink.send_part(1, &mut send_part)
+        {
             send_part(END_OF_PARTS);
         }
     };
     let thread = std::thread::Builder::new().name("slots".to_owned()).spawn(scan);
-    thread.inspect_err(|_| node.keyspace.end_snapshot(id))?;
+    thread.inspect_err(|_| drop(node.keyspace.end_snapshot(id)))?;
     Ok((SlotCopy { parts: receiver, changes }, captured))
 }
 
@@ -105,7 +111,6 @@ struct Sink {
     slots: Arc<[Slot]>,
     out: Mutex<Commands>,
     large_entries: Mutex<Vec<(LargeEntry, PendingEntry)>>,
-    offloaded: Mutex<OffloadedEntries>,
     progress: Arc<Progress>,
     pressure: Arc<Pressure>,
 }
@@ -115,7 +120,7 @@ impl SnapshotSink for Sink {
         let mut entries = entries.peekable();
         // All entries of a group are in the same slot.
         let Some(first) = entries.peek() else { return };
-        if self.slots.binary_search(&slot_of(first.key)).is_err() {
+        if !self.includes(first.key) {
             return;
         }
         let mut out = self.out.lock();
@@ -126,37 +131,18 @@ impl SnapshotSink for Sink {
     }
 
     fn large(&self, entry: LargeEntry) {
-        if self.slots.binary_search(&slot_of(&entry.key)).is_ok() {
+        if self.includes(&entry.key) {
             self.progress.keys_copied.fetch_add(1, Ordering::Relaxed);
             self.large_entries.lock().push((entry, self.pressure.add_large_entry()));
         }
     }
 
-    fn offloaded(&self, db: DbIndex, entry: OffloadedEntry<'_>) {
-        if self.slots.binary_search(&slot_of(entry.key)).is_ok() {
-            self.offloaded.lock().add(db, entry);
-        }
+    fn includes(&self, key: &[u8]) -> bool {
+        self.slots.binary_search(&slot_of(key)).is_ok()
     }
 }
 
 impl Sink {
-    /// Sends the values in the tier, once the scan is complete. Returns false if the receiver is gone.
-    fn send_offloaded(
-        &self,
-        keyspace: &Keyspace,
-        send_part: &mut impl FnMut(Vec<u8>) -> bool,
-    ) -> bool {
-        let offloaded = std::mem::take(&mut *self.offloaded.lock());
-        let mut out = Commands::default();
-        let sent = offloaded.read(keyspace, |db, entry| {
-            self.progress.keys_copied.fetch_add(1, Ordering::Relaxed);
-            out.entry(db, entry);
-            let is_open = out.bytes.len() < PART_BYTES || send_part(out.take());
-            is_open.then_some(()).ok_or(())
-        });
-        sent.is_ok() && (out.bytes.is_empty() || send_part(out.take()))
-    }
-
     /// Sends the large values, and the buffered commands if there are at least `bytes_min` bytes.
     /// Returns false if the receiver is gone.
     ///

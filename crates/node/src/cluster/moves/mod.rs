@@ -28,7 +28,6 @@ use slotward_failover::{
 };
 use slotward_keyspace::{DbIndex, Locked};
 use slotward_node_base::platform::clock;
-use slotward_node_base::services::tier::TierStatus;
 use slotward_regions::Record;
 use slotward_replication::{Unit, Units};
 use slotward_resp::Args;
@@ -474,18 +473,11 @@ impl MoveDriver {
         control::republish(&self.node);
     }
 
-    /// Like [`MoveDriver::execute`], but fails if the tier cannot take the data. The source may have
+    /// Like [`MoveDriver::execute`], but fails if the node cannot hold the data. The source may have
     /// many times this node's memory, and still serves the slots.
     async fn store(&self, commands: &[u8]) -> anyhow::Result<()> {
-        let node = &self.node;
-        let execute = Box::pin(self.execute(commands));
-        let Some(tier) = node.tier() else { return execute.await };
-        let is_stalled = node.is_above_limit_with_tier(TierStatus::Stalled);
-        anyhow::ensure!(!is_stalled, "memory is full, and the disk of tier-dir does not work");
-        let is_full = node.is_above_limit_with_tier(TierStatus::Full)
-            && eviction::evict_slice(&self.worker) == MemoryStatus::Full;
-        anyhow::ensure!(!is_full, "memory and the tier are full; raise tier-size");
-        tier.unless_hung(execute, || true).await.context("the disk of tier-dir does not respond")?
+        let evict = || eviction::evict_slice(&self.worker) != MemoryStatus::Full;
+        self.node.within_capacity(evict, Box::pin(self.execute(commands))).await?
     }
 
     /// Executes commands of the source, and appends them to our log.

@@ -20,8 +20,7 @@ use tokio::sync::Notify;
 
 use super::schedule::{Lane, Schedule, Scheduler};
 use super::unit_batch::{MayAddRules, UnitBatch};
-use super::{Applier, ApplyError, Failure, OnHang, prepare_tier};
-use crate::execution::tier::Prepared;
+use super::{Applier, ApplyError, Failure, OnHang, Prepared, read_ahead};
 use crate::execution::worker::Worker;
 use crate::node::Node;
 
@@ -171,7 +170,7 @@ impl BatchApplier {
     /// Reads ahead for the current batch, from this unit on.
     async fn prepare_from(&self, unit: usize) -> Result<Prepared, Failure> {
         let units = (unit..self.filling.len()).map(|unit| self.filling.calls(unit));
-        let values = prepare_tier(&self.worker, units, self.on_hang).await;
+        let values = read_ahead(&self.worker, units, self.on_hang).await;
         values.ok_or_else(|| Failure { unit, error: ApplyError::interrupted() })
     }
 

@@ -8,7 +8,7 @@ use slotward_replication::Unit;
 use slotward_resp::{Args, Span};
 use slotward_types::{ReplOffset, Slot};
 
-use crate::execution::tier::StreamCommand;
+use super::StreamCommand;
 use crate::execution::transaction::follows_cross_slot_rules;
 use crate::node::Node;
 

@@ -17,7 +17,7 @@ use super::copies::DebugSandbox;
 use super::history::SHORT_RUN;
 use super::module::ModuleCall;
 use super::registry::{HeldLocks, ScriptHandle};
-use super::values::ScriptValues;
+use super::tier::ScriptValues;
 use crate::execution::call::Exec;
 use crate::execution::context::ExecutionContext;
 use crate::execution::locking::ExclusiveGuard;

@@ -33,7 +33,7 @@ mod replay;
 mod running;
 pub mod start;
 mod thread;
-mod values;
+mod tier;
 
 pub(crate) use debug::Debug;
 pub(crate) use forwarded::{cache_text, is_missing, prepare_forwarding};

@@ -17,8 +17,7 @@ use super::history::{Run, SHORT_RUN};
 use super::host::{INTERRUPTED, ScriptHost, ScriptLocks, ScriptWait, Session};
 use super::machines::Interpreter;
 use super::registry::ScriptHandle;
-use super::thread::{OFFLOAD_AFTER, ScriptThread};
-use super::values::wait_for_values;
+use super::thread::{OWN_THREAD_AFTER, ScriptThread};
 use crate::execution::batch::Batch;
 use crate::execution::call::CommandResult;
 use crate::execution::conn::ReplyMode;
@@ -254,7 +253,7 @@ pub(crate) async fn run_to_completion(
             _ => debug::interrupt_if_slow(batch, &mut running, step),
         }
         let handle = running.session.handle.as_ref().expect("a suspended script is registered");
-        if step == Step::Paused && thread.is_none() && handle.running_for() >= OFFLOAD_AFTER {
+        if step == Step::Paused && thread.is_none() && handle.running_for() >= OWN_THREAD_AFTER {
             thread = ScriptThread::new(handle.clone());
         }
     }
@@ -272,7 +271,7 @@ pub(super) fn check_busy(batch: &Batch<'_>, handle: &Arc<ScriptHandle>) {
 async fn wait(batch: &mut Batch<'_>, session: &mut Session) {
     check_busy(batch, session.handle.as_ref().expect("a suspended script is registered"));
     if session.lacks_values() {
-        Box::pin(wait_for_values(batch, session)).await;
+        Box::pin(session.wait_for_values(batch)).await;
     } else {
         wait_for_locks(batch.worker, session).await;
     }
@@ -315,8 +314,7 @@ pub(super) async fn wait_for_locks(worker: &Worker, session: &mut Session) {
                 }
                 tokio::time::sleep(Duration::from_millis(1)).await;
                 // A holder that waits for the disk does not wait for us, so the attempts start over.
-                let tier = worker.node.tier();
-                if tier.is_some_and(|tier| tier.delays_multi_slot_lock.load(Ordering::Relaxed)) {
+                if worker.node.scripts.lock_holder_waits_for_disk.load(Ordering::Relaxed) {
                     return;
                 }
             }

@@ -1,4 +1,4 @@
-//! Offloads CPU-bound scripts to a dedicated thread, so that their worker stays responsive.
+//! Moves CPU-bound scripts to a dedicated thread, so that their worker stays responsive.
 //!
 //! Host calls still run on the worker: the script moves back for every command. A script that
 //! computes little between commands mostly stays on the worker, so the overhead is negligible.
@@ -17,9 +17,9 @@ use super::machines::Interpreter;
 use super::registry::ScriptHandle;
 
 /// Run time after which a script gets its own thread.
-pub(super) const OFFLOAD_AFTER: Duration = Duration::from_millis(2);
+pub(super) const OWN_THREAD_AFTER: Duration = Duration::from_millis(2);
 /// Maximum time on the thread before the worker checks on the script.
-const OFFLOAD_SLICE: Duration = Duration::from_millis(10);
+const THREAD_SLICE: Duration = Duration::from_millis(10);
 
 /// The thread of a script.
 pub(super) struct ScriptThread {
@@ -55,7 +55,7 @@ impl ScriptThread {
 }
 
 fn run_slice(interpreter: &mut Interpreter, handle: &ScriptHandle) -> Step {
-    let deadline = Instant::now() + OFFLOAD_SLICE;
+    let deadline = Instant::now() + THREAD_SLICE;
     let working = RefCell::new(&mut interpreter.working);
     let reported = Cell::new(thread_allocated_bytes());
     let step = interpreter.machine.resume_detached(&|| {

@@ -15,7 +15,7 @@ use crate::node::live::LiveSettings;
 const LOCK_ATTEMPTS: usize = 64;
 
 /// Locks a slot if it is free, or becomes free at once.
-pub(super) fn lock_briefly(node: &Node, slot: Slot) -> Option<Locked<'static>> {
+pub fn lock_briefly(node: &Node, slot: Slot) -> Option<Locked<'static>> {
     let attempt = |_| {
         std::hint::spin_loop();
         node.keyspace.try_lock(slot)
@@ -24,7 +24,7 @@ pub(super) fn lock_briefly(node: &Node, slot: Slot) -> Option<Locked<'static>> {
 }
 
 /// A view for moving values, which must not expire keys.
-pub(super) fn view<'a>(
+pub fn view<'a>(
     node: &Node,
     live: &'a LiveSettings,
     locked: &'a mut Locked<'static>,

@@ -94,15 +94,62 @@ pub(super) fn must_wait_for_room(node: &Node, maxmemory: u64) -> bool {
     is_above_limit || node.tier().is_some_and(lacks_buffers)
 }
 
-/// Serves `Wait::Room`.
-pub(crate) async fn wait_for_room(
-    batch: &mut Batch<'_>,
-    stream: &Stream,
-) -> Result<(), CloseReason> {
-    batch.flush(stream).await?;
-    room(batch).await;
-    batch.conn.loads.get_or_insert_default().has_room = true;
-    batch.refresh_admission()
+impl Batch<'_> {
+    /// Serves `Wait::Room`.
+    pub(crate) async fn wait_for_room(&mut self, stream: &Stream) -> Result<(), CloseReason> {
+        self.flush(stream).await?;
+        room(self).await;
+        self.conn.loads.get_or_insert_default().has_room = true;
+        self.refresh_admission()
+    }
+
+    /// Serves `Wait::Load` for the command at `index`. Returns whether it has been rejected.
+    pub(crate) async fn wait_for_values(
+        &mut self,
+        stream: &Stream,
+        buffer: &[u8],
+        index: usize,
+    ) -> Result<bool, CloseReason> {
+        let node = &self.worker.node;
+        let tier = node.tier().expect("only a tier makes commands wait");
+        let mut loads = self.conn.loads.take().expect("the command has asked for values");
+        let has_replies = !self.scratch.reply.is_empty() || self.conn.pending_replies.is_some();
+        if loads.rounds == 0 {
+            tier.load_waits.fetch_add(1, Ordering::Relaxed);
+        }
+        // Those are of earlier commands, or the client may be slow to take its replies.
+        if loads.rounds == 0 || !self.scratch.reply.is_empty() {
+            loads.held = Held::default();
+        }
+        if has_replies {
+            loads.held.during(self.flush(stream)).await?;
+        }
+        add_pipelined(self, buffer, index, &mut loads);
+        let is_loaded = {
+            let mut load = pin!(load(self, tier, &mut loads));
+            loop {
+                if tokio::time::timeout(CHECK_INTERVAL, &mut load).await.is_ok() {
+                    break true;
+                }
+                if tier.is_read_hung.load(Ordering::Relaxed)
+                    || self.conn.client.is_killed()
+                    || self.admission.is_outdated(node)
+                {
+                    break false;
+                }
+            }
+        };
+        self.refresh_admission()?;
+        if is_loaded {
+            self.conn.loads = Some(loads);
+        } else if tier.is_read_hung.load(Ordering::Relaxed)
+            && let CommandLookup::Command(id) = self.scratch.group[index].lookup()
+        {
+            self.context().reject_or_abort(id, DISK_HUNG);
+            return Ok(true);
+        }
+        Ok(false)
+    }
 }
 
 /// This ends without the disk's help, because a tier that makes no progress counts as stalled.
@@ -114,54 +161,6 @@ async fn room(batch: &Batch<'_>) {
         tier.wakeup.notify();
         tokio::time::sleep(RETRY_DELAY).await;
     }
-}
-
-/// Serves `Wait::Load` for the command at `index`. Returns whether it has been rejected.
-pub(crate) async fn wait_for_values(
-    batch: &mut Batch<'_>,
-    stream: &Stream,
-    buffer: &[u8],
-    index: usize,
-) -> Result<bool, CloseReason> {
-    let node = &batch.worker.node;
-    let tier = node.tier().expect("only a tier makes commands wait");
-    let mut loads = batch.conn.loads.take().expect("the command has asked for values");
-    let has_replies = !batch.scratch.reply.is_empty() || batch.conn.pending_replies.is_some();
-    if loads.rounds == 0 {
-        tier.load_waits.fetch_add(1, Ordering::Relaxed);
-    }
-    // Those are of earlier commands, or the client may be slow to take its replies.
-    if loads.rounds == 0 || !batch.scratch.reply.is_empty() {
-        loads.held = Held::default();
-    }
-    if has_replies {
-        loads.held.during(batch.flush(stream)).await?;
-    }
-    add_pipelined(batch, buffer, index, &mut loads);
-    let is_loaded = {
-        let mut load = pin!(load(batch, tier, &mut loads));
-        loop {
-            if tokio::time::timeout(CHECK_INTERVAL, &mut load).await.is_ok() {
-                break true;
-            }
-            if tier.is_read_hung.load(Ordering::Relaxed)
-                || batch.conn.client.is_killed()
-                || batch.admission.is_outdated(node)
-            {
-                break false;
-            }
-        }
-    };
-    batch.refresh_admission()?;
-    if is_loaded {
-        batch.conn.loads = Some(loads);
-    } else if tier.is_read_hung.load(Ordering::Relaxed)
-        && let CommandLookup::Command(id) = batch.scratch.group[index].lookup()
-    {
-        batch.context().reject_or_abort(id, DISK_HUNG);
-        return Ok(true);
-    }
-    Ok(false)
 }
 
 /// Reads the wanted records. The permit comes before the check for room, and lasts until the command
@@ -180,41 +179,6 @@ async fn load(batch: &Batch<'_>, tier: &Tier, loads: &mut Loads) {
     loads.held.reads = tier.read(&locations).await;
     loads.has_room = loads.needs_room;
     loads.rounds += 1;
-}
-
-/// Reads the values of keys that a node command has found, in place of those it has read before.
-/// Does nothing inside a transaction or script, where the command cannot wait.
-pub async fn prefetch_keys(
-    call: &mut NodeCall<'_>,
-    db: DbIndex,
-    keys: impl Iterator<Item = &[u8]>,
-) {
-    let Some(tier) = call.node.tier().filter(|_| call.locked.is_none()) else { return };
-    let mut locations = Vec::new();
-    for key in keys {
-        locations.extend(Box::pin(lookup::locate(call.worker, db, key)).await);
-    }
-    let loads = call.conn.loads.get_or_insert_default();
-    match lookup::hold(&locations) {
-        Some(reads) => loads.held.reads.extend(reads),
-        None => {
-            loads.held = Held::default();
-            loads.held.reads = Box::pin(tier.prefetch(&locations)).await;
-        }
-    }
-}
-
-/// Like [`prefetch_keys`], in the connection's database.
-///
-/// # Errors
-/// If the disk hangs.
-pub async fn try_prefetch_keys(
-    call: &mut NodeCall<'_>,
-    keys: impl Iterator<Item = &[u8]>,
-) -> CommandResult {
-    let Some(tier) = call.node.tier().filter(|_| call.locked.is_none()) else { return Ok(()) };
-    let prefetch = prefetch_keys(call, call.conn.db, keys);
-    tier.unless_hung(prefetch, || true).await.ok_or(CmdError::text(DISK_HUNG))
 }
 
 /// Adds the records of the commands after `index`, so that a pipeline waits for the disk once.
@@ -243,4 +207,50 @@ fn add_pipelined(batch: &Batch<'_>, buffer: &[u8], index: usize, loads: &mut Loa
         bytes += loaded_bytes(location);
         bytes <= bytes_max
     }));
+}
+
+impl NodeCall<'_> {
+    /// Reads the values of keys that a node command has found, in place of those it has read before.
+    /// Does nothing inside a transaction or script, where the command cannot wait.
+    pub async fn prefetch_keys(&mut self, db: DbIndex, keys: impl Iterator<Item = &[u8]>) {
+        let Some(tier) = self.node.tier().filter(|_| self.locked.is_none()) else { return };
+        let mut locations = Vec::new();
+        for key in keys {
+            locations.extend(Box::pin(lookup::locate(self.worker, db, key)).await);
+        }
+        let loads = self.conn.loads.get_or_insert_default();
+        match lookup::hold(&locations) {
+            Some(reads) => loads.held.reads.extend(reads),
+            None => {
+                loads.held = Held::default();
+                loads.held.reads = Box::pin(tier.prefetch(&locations)).await;
+            }
+        }
+    }
+
+    /// Like [`NodeCall::prefetch_keys`], in the connection's database.
+    ///
+    /// # Errors
+    /// If the disk hangs.
+    pub async fn try_prefetch_keys(&mut self, keys: impl Iterator<Item = &[u8]>) -> CommandResult {
+        let Some(tier) = self.node.tier().filter(|_| self.locked.is_none()) else { return Ok(()) };
+        let prefetch = self.prefetch_keys(self.conn.db, keys);
+        tier.unless_hung(prefetch, || true).await.ok_or(CmdError::text(DISK_HUNG))
+    }
+
+    /// Runs `read`, which blocks on the disk, on another thread unless the caller is a transaction.
+    /// Returns `None` if the node is stopping.
+    ///
+    /// # Errors
+    /// If the disk hangs.
+    pub async fn read_from_disk<T: Send + 'static>(
+        &self,
+        read: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<Option<T>, CmdError> {
+        let Some(tier) = self.node.tier().filter(|_| self.locked.is_none()) else {
+            return Ok(Some(read()));
+        };
+        let outcome = tier.unless_hung(slotward_tasks::spawn_blocking(read), || true).await;
+        outcome.map(Result::ok).ok_or(CmdError::text(DISK_HUNG))
+    }
 }

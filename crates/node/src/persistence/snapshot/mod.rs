@@ -16,8 +16,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use slotward_config::Settings;
 use slotward_keyspace::{
-    DbIndex, EntryRef, Frozen, LargeEntry, OffloadedEntries, OffloadedEntry, SnapshotId,
-    SnapshotSink, ValueRef, WalkCursor, WalkStep,
+    DbIndex, EntryRef, Frozen, LargeEntry, SnapshotId, SnapshotSink, ValueRef, WalkCursor, WalkStep,
 };
 use slotward_node_base::platform::barrier::Participant;
 use slotward_node_base::platform::clock;
@@ -146,7 +145,6 @@ impl PreparedSnapshot {
             side_buffers: std::array::from_fn(|_| Mutex::new(section())),
             full_buffers: Mutex::default(),
             large_entries: Mutex::default(),
-            offloaded: Mutex::default(),
             progress: progress.clone(),
         });
         self.node.measure_overhead();
@@ -194,8 +192,6 @@ struct Sink {
     /// Large values, frozen on delivery so that the snapshot thread can encode them without a slot
     /// lock.
     large_entries: Mutex<Vec<(LargeEntry, PendingEntry)>>,
-    /// Values in the tier. They are read after the scan, so a loader receives the others first.
-    offloaded: Mutex<OffloadedEntries>,
     progress: Arc<Progress>,
     /// Tracks the bytes in side buffers, for backpressure.
     pressure: Arc<Pressure>,
@@ -232,10 +228,8 @@ impl SnapshotSink for Sink {
         }
     }
 
-    fn offloaded(&self, db: DbIndex, entry: OffloadedEntry<'_>) {
-        if self.includes(entry.key) {
-            self.offloaded.lock().add(db, entry);
-        }
+    fn includes(&self, key: &[u8]) -> bool {
+        self.slots.as_ref().is_none_or(|slots| slots.binary_search(&slot_of(key)).is_ok())
     }
 }
 
@@ -248,10 +242,6 @@ impl Drop for Sink {
 }
 
 impl Sink {
-    fn includes(&self, key: &[u8]) -> bool {
-        self.slots.as_ref().is_none_or(|slots| slots.binary_search(&slot_of(key)).is_ok())
-    }
-
     fn next_large(&self) -> Option<(LargeEntry, PendingEntry)> {
         self.large_entries.lock().pop()
     }
@@ -317,14 +307,16 @@ impl Snapshot {
         }
         self.scan(&mut cursor, &mut emit)?;
         // The sink receives no more entries after this call.
-        self.node.keyspace.end_snapshot(self.id);
+        let remaining = self.node.keyspace.end_snapshot(self.id);
         self.sink.flush_side_buffers();
         // The chunks that wait for a slow receiver must still cause no eviction.
         let finishing = &self.node.memory.finishing_snapshots;
         finishing.fetch_add(1, Ordering::Relaxed);
-        let outcome = self
-            .emit_chunks(&mut yielder, &mut emit)
-            .and_then(|()| self.write_offloaded(&mut yielder, &mut emit));
+        let outcome = self.emit_chunks(&mut yielder, &mut emit).and_then(|()| {
+            remaining.read(self.node.keyspace, |db, entry| {
+                self.write_remaining(db, entry, &mut yielder, &mut emit)
+            })
+        });
         finishing.fetch_sub(1, Ordering::Relaxed);
         outcome?;
         self.progress.keys.store(self.sink.writer.lock().entries(), Ordering::Relaxed);
@@ -375,26 +367,26 @@ impl Snapshot {
         }
     }
 
-    fn write_offloaded(
+    /// Writes an entry that the scan has left, so a loader receives the others first.
+    fn write_remaining(
         &self,
+        db: DbIndex,
+        entry: &EntryRef<'_>,
         yielder: &mut Yielder,
         emit: &mut dyn FnMut(Vec<u8>) -> io::Result<()>,
     ) -> io::Result<()> {
-        let offloaded = std::mem::take(&mut *self.sink.offloaded.lock());
         let mut writer = self.sink.writer.lock();
-        offloaded.read(self.node.keyspace, |db, entry| {
-            writer.entry(db, entry);
-            let delay_us = self.node.live.load().settings.rdb_key_save_delay;
-            if delay_us > 0 {
-                self.sleep_save_delay(Duration::from_micros(delay_us as u64));
-            }
-            if writer.pending_bytes() >= CHUNK_BYTES || delay_us > 0 {
-                self.progress.keys.store(writer.entries(), Ordering::Relaxed);
-                emit(writer.take())?;
-                yielder.maybe_yield();
-            }
-            Ok(())
-        })
+        writer.entry(db, entry);
+        let delay_us = self.node.live.load().settings.rdb_key_save_delay;
+        if delay_us > 0 {
+            self.sleep_save_delay(Duration::from_micros(delay_us as u64));
+        }
+        if writer.pending_bytes() >= CHUNK_BYTES || delay_us > 0 {
+            self.progress.keys.store(writer.entries(), Ordering::Relaxed);
+            emit(writer.take())?;
+            yielder.maybe_yield();
+        }
+        Ok(())
     }
 
     fn emit_chunks(
@@ -425,6 +417,6 @@ impl Snapshot {
 
 impl Drop for Snapshot {
     fn drop(&mut self) {
-        self.node.keyspace.end_snapshot(self.id);
+        drop(self.node.keyspace.end_snapshot(self.id));
     }
 }

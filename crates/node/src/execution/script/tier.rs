@@ -113,40 +113,40 @@ impl ScriptHost<'_, '_> {
 }
 
 impl Session {
-    /// Whether the script is suspended for [`wait_for_values`].
+    /// Whether the script is suspended for [`Session::wait_for_values`].
     pub(super) fn lacks_values(&self) -> bool {
         self.values.as_ref().is_some_and(|values| !values.wanted.is_empty())
     }
-}
 
-/// Reads the values that the script has asked for.
-pub(super) async fn wait_for_values(batch: &mut Batch<'_>, session: &mut Session) {
-    let node = &batch.worker.node;
-    let tier = node.tier().expect("only a tier makes scripts wait");
-    let handle = session.handle.clone().expect("a suspended script is registered");
-    let mut values = session.values.take().expect("the script has asked for values");
-    let locations = std::mem::take(&mut values.wanted);
-    tier.load_waits.fetch_add(1, Ordering::Relaxed);
-    let is_exclusive = session.locks.exclusive.is_some();
-    if is_exclusive {
-        tier.delays_multi_slot_lock.store(true, Ordering::Relaxed);
-    }
-    let mut prefetch = pin!(tier.prefetch(&locations));
-    while values.error.is_none() {
-        if let Ok(reads) = tokio::time::timeout(CHECK_INTERVAL, &mut prefetch).await {
-            values.held = reads;
-            break;
+    /// Reads the values that the script has asked for.
+    pub(super) async fn wait_for_values(&mut self, batch: &mut Batch<'_>) {
+        let node = &batch.worker.node;
+        let tier = node.tier().expect("only a tier makes scripts wait");
+        let handle = self.handle.clone().expect("a suspended script is registered");
+        let mut values = self.values.take().expect("the script has asked for values");
+        let locations = std::mem::take(&mut values.wanted);
+        tier.load_waits.fetch_add(1, Ordering::Relaxed);
+        let is_exclusive = self.locks.exclusive.is_some();
+        if is_exclusive {
+            node.scripts.lock_holder_waits_for_disk.store(true, Ordering::Relaxed);
         }
-        check_busy(batch, &handle);
-        // A script that has written must not stop halfway, unless it will be undone.
-        if session.must_abort(&batch.context()) {
-            values.error = Some(KILLED);
-        } else if !session.has_run_write && tier.is_read_hung.load(Ordering::Relaxed) {
-            values.error = Some(DISK_HUNG);
+        let mut prefetch = pin!(tier.prefetch(&locations));
+        while values.error.is_none() {
+            if let Ok(reads) = tokio::time::timeout(CHECK_INTERVAL, &mut prefetch).await {
+                values.held = reads;
+                break;
+            }
+            check_busy(batch, &handle);
+            // A script that has written must not stop halfway, unless it will be undone.
+            if self.must_abort(&batch.context()) {
+                values.error = Some(KILLED);
+            } else if !self.has_run_write && tier.is_read_hung.load(Ordering::Relaxed) {
+                values.error = Some(DISK_HUNG);
+            }
         }
-    }
-    session.values = Some(values);
-    if is_exclusive {
-        tier.delays_multi_slot_lock.store(false, Ordering::Relaxed);
+        self.values = Some(values);
+        if is_exclusive {
+            node.scripts.lock_holder_waits_for_disk.store(false, Ordering::Relaxed);
+        }
     }
 }

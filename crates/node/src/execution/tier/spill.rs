@@ -20,7 +20,7 @@ const DISK_WAIT: Duration = Duration::from_millis(1);
 /// Keys sampled after a batch of the loader: enough to find the few values among many keys.
 const SAMPLED_KEYS: usize = 1024;
 
-pub(super) struct Spill<'l> {
+pub(crate) struct Spill<'l> {
     keyspace: &'l Keyspace,
     tiering: &'l dyn Tiering,
     live: &'l LiveSettings,
@@ -30,7 +30,7 @@ pub(super) struct Spill<'l> {
 
 impl<'l> Spill<'l> {
     /// Returns `None` without a tier.
-    pub(super) fn new(keyspace: &'l Keyspace, live: &'l LiveSettings) -> Option<Spill<'l>> {
+    pub(crate) fn new(keyspace: &'l Keyspace, live: &'l LiveSettings) -> Option<Spill<'l>> {
         let sampler = Mutex::new(Sampler::new(0, false));
         Some(Spill {
             keyspace,
@@ -42,12 +42,12 @@ impl<'l> Spill<'l> {
     }
 
     /// Whether further values belong in the tier.
-    pub(super) fn is_needed(&self) -> bool {
+    pub(crate) fn is_needed(&self) -> bool {
         self.tiering.room() != Room::Ample
     }
 
     /// Offloads a key, and waits for the disk if necessary. The caller holds no slot.
-    pub(super) fn offload(&self, db: DbIndex, key: &Key<'_>, is_stopped: &dyn Fn() -> bool) {
+    pub(crate) fn offload(&self, db: DbIndex, key: &Key<'_>, is_stopped: &dyn Fn() -> bool) {
         let attempt = || {
             let mut locked = Locked::from(self.keyspace.lock_blocking(key.slot));
             let now = BEFORE_ALL_EXPIRIES;
@@ -70,7 +70,7 @@ impl<'l> Spill<'l> {
     }
 
     /// Offloads values that were loaded earlier, once the later keys need their memory.
-    pub(super) fn make_room_for_keys(&self, is_stopped: &dyn Fn() -> bool) {
+    pub(crate) fn make_room_for_keys(&self, is_stopped: &dyn Fn() -> bool) {
         let is_needed = || matches!(self.tiering.room(), Room::Soon | Room::None);
         if !is_needed() || self.tiering.store().is_full() {
             return;

@@ -7,6 +7,11 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use slotward_keyspace::{KeyHandle, Sampler, SizeRange};
+use slotward_node::execution::eviction;
+use slotward_node::execution::tier::{lock_briefly, view};
+use slotward_node::node::Node;
+use slotward_node::node::live::LiveSettings;
+use slotward_node::node::tier::{BEFORE_ALL_EXPIRIES, OFFLOAD_PERCENT, percent_of};
 use slotward_node_base::platform::barrier::Participant;
 use slotward_node_base::platform::clock;
 use slotward_node_base::platform::threads::{Yielder, pin_to_cpus};
@@ -14,12 +19,6 @@ use slotward_node_base::services::tier::{Tier, TierStatus, capacity_bytes, score
 use slotward_tier::{AppendError, Garbage};
 use slotward_types::UnixMillis;
 use smallvec::SmallVec;
-
-use super::lookup::{lock_briefly, view};
-use crate::execution::eviction;
-use crate::node::Node;
-use crate::node::live::LiveSettings;
-use crate::node::tier::{BEFORE_ALL_EXPIRIES, OFFLOAD_PERCENT, percent_of};
 
 const KEYS_PER_SAMPLE: usize = 128;
 /// Victims are chosen once there are this many candidates, or the lap ends.

@@ -4,14 +4,13 @@ use std::ops::ControlFlow;
 use std::time::Duration;
 
 use slotward_keyspace::DbIndex;
+use slotward_node::execution::eviction::RETRY_DELAY;
+use slotward_node::execution::tier::{lock_briefly, view};
+use slotward_node::node::Node;
 use slotward_node_base::platform::barrier::Participant;
 use slotward_node_base::platform::threads::{Yielder, pin_to_cpus};
 use slotward_tier::{AppendError, Item, Location};
 use slotward_types::{UnixMillis, slot_of};
-
-use super::lookup::{lock_briefly, view};
-use crate::execution::eviction::RETRY_DELAY;
-use crate::node::Node;
 
 const IDLE_INTERVAL: Duration = Duration::from_millis(100);
 /// Writers may be waiting for a full tier.

@@ -1,0 +1,94 @@
+//! How much data a node can hold. Replication, slot moves and regions ask here, so they need not know
+//! whether it has a tier.
+
+use slotward_node_base::services::tier::{Tier, TierStatus};
+
+use crate::node::Node;
+use crate::node::live::spare_memory;
+
+/// Why a node cannot take more data from another.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum CapacityError {
+    /// Memory is above `maxmemory`, and nothing can be offloaded or evicted.
+    #[error("memory and the tier are full; raise tier-size")]
+    Full,
+    /// The values that do not fit have nearly used up the memory of the machine or container.
+    #[error("the tier is full, and memory has no room for more; raise tier-size, or free its disk")]
+    Overflowing,
+    /// Memory is above `maxmemory`, and writes to the disk fail.
+    #[error("memory is full, and the disk of tier-dir does not work")]
+    Stalled,
+    /// A read from the disk does not return.
+    #[error("the disk of tier-dir does not respond")]
+    Hung,
+}
+
+impl Node {
+    /// The size of the keys and values, in memory and in the tier.
+    pub fn data_bytes(&self) -> u64 {
+        self.keyspace.memory_used() + self.tier().map_or(0, |tier| tier.store.live_bytes())
+    }
+
+    /// Whether values move to disk when memory is short, so that the data may be larger than it.
+    #[inline]
+    pub fn can_exceed_memory(&self) -> bool {
+        self.tier().is_some()
+    }
+
+    /// Whether that works at present. Memory above `maxmemory` is then freed without an eviction.
+    pub fn frees_memory_by_itself(&self) -> bool {
+        self.is_tier(TierStatus::Working)
+    }
+
+    /// The size of the data that the node can be relied on to hold; 0 without a limit.
+    pub fn capacity_bytes(&self) -> u64 {
+        match self.live.load().maxmemory {
+            0 => 0,
+            maxmemory => maxmemory + self.tier_usable_bytes(),
+        }
+    }
+
+    /// The memory that this much more data would need.
+    pub fn memory_needed_for(&self, bytes: u64) -> u64 {
+        let used = self.tier().map_or(0, |tier| tier.store.live_bytes());
+        bytes.saturating_sub(self.tier_usable_bytes().saturating_sub(used))
+    }
+
+    /// The memory of the values that have been read for waiting commands.
+    pub(super) fn prefetched_bytes(&self) -> u64 {
+        self.tier().map_or(0, Tier::prefetched_bytes)
+    }
+
+    /// See [`CapacityError::Stalled`].
+    pub(crate) fn is_storage_stalled(&self) -> bool {
+        self.is_above_limit_with_tier(TierStatus::Stalled)
+    }
+
+    /// Whether the tier is full, and the values that do not fit have nearly used up the memory of the
+    /// machine or container. A replica may exceed `maxmemory`, but its master can have many times that.
+    pub(crate) fn is_overflowing(&self) -> bool {
+        let Some(tier) = self.tier() else { return false };
+        let live = self.live.load();
+        let available = live.machine.available_memory();
+        let limit = slotward_system::safe_maxmemory(available)
+            .max(live.maxmemory + spare_memory(&live.machine, live.maxmemory));
+        available > 0 && self.memory_counted() > limit && tier.store.is_full()
+    }
+
+    /// Awaits `store`, which adds data and must be cancel safe, unless they cannot be held. `evict`
+    /// returns whether eviction makes progress.
+    pub(crate) async fn within_capacity<T>(
+        &self,
+        evict: impl FnOnce() -> bool,
+        store: impl Future<Output = T>,
+    ) -> Result<T, CapacityError> {
+        let Some(tier) = self.tier() else { return Ok(store.await) };
+        if self.is_storage_stalled() {
+            return Err(CapacityError::Stalled);
+        }
+        if self.is_above_limit_with_tier(TierStatus::Full) && !evict() {
+            return Err(CapacityError::Full);
+        }
+        tier.unless_hung(store, || true).await.ok_or(CapacityError::Hung)
+    }
+}
