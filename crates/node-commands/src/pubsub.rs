@@ -326,16 +326,14 @@ fn send(call: &mut NodeCall<'_>, scope: Scope) -> CommandResult {
         call.reply.integer(0);
         return Ok(());
     }
-    // A master has passed on what its replicas get from it.
-    let crosses_regions =
-        node.is_active_region() && call.live.settings.region_pubsub && !is_replayed;
     let conn = &mut *call.conn;
     conn.has_published = true;
     // Append under the channel's lock, so that log order matches channel order: replicas publish
     // the message to their own subscribers. In a cluster, replicas receive it over the pub/sub
     // links instead.
     let receivers = node.pubsub.publish(scope, channel, text, || {
-        if crosses_regions {
+        // A master has passed on what its replicas get from it.
+        if !is_replayed {
             node.features.iter().for_each(|it| it.on_publish(node, scope, channel, text));
         }
         if is_cluster {

@@ -40,7 +40,9 @@ impl Feature for RegionsFeature {
     }
 
     fn on_publish(&self, node: &Node, scope: Scope, channel: &[u8], message: &[u8]) {
-        active::forward(node, scope, channel, message);
+        if node.is_active_region() && node.live.load().settings.region_pubsub {
+            active::forward(node, scope, channel, message);
+        }
     }
 
     fn stop(&self, node: &Node) {

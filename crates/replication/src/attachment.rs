@@ -2,7 +2,7 @@
 //!
 //! Redis and older versions skip it. Unlike a bare `PING`, it reaches the AOF.
 
-use slotward_resp::encode_command;
+use slotward_resp::{Args, encode_command};
 
 /// Appends a transaction of the commands that `body` writes.
 pub fn encode_transaction(out: &mut Vec<u8>, body: impl FnOnce(&mut Vec<u8>)) {
@@ -14,6 +14,12 @@ pub fn encode_transaction(out: &mut Vec<u8>, body: impl FnOnce(&mut Vec<u8>)) {
 /// The command that carries an attachment.
 pub fn attachment_command(attachment: &[u8]) -> [&[u8]; 2] {
     [b"PING", attachment]
+}
+
+/// Whether a command of a transaction is one from [`attachment_command`].
+#[inline]
+pub fn is_attachment(argv: Args<'_>) -> bool {
+    argv.len() == 2 && argv[0] == *b"PING"
 }
 
 /// A transaction that has only these attachments.

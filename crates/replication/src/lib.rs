@@ -24,7 +24,9 @@ mod sequence;
 mod stream;
 mod timeline;
 
-pub use attachment::{attachment_command, attachment_unit, attachments, encode_transaction};
+pub use attachment::{
+    attachment_command, attachment_unit, attachments, encode_transaction, is_attachment,
+};
 pub use batch::{Batch, Target};
 pub use block::LogSlice;
 pub use frames::FrameReader;

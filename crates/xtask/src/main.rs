@@ -9,6 +9,7 @@ mod ci;
 mod command;
 mod coverage;
 mod edges;
+mod features;
 mod fix;
 mod functions;
 mod layers;

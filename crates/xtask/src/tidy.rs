@@ -3,9 +3,8 @@
 use std::fs;
 
 use crate::edges::{CRATES, check_manifest, crate_of};
-use crate::functions;
 use crate::walk::{SourceFile, files, root};
-use crate::{budget, layers, links, machines};
+use crate::{budget, features, functions, layers, links, machines};
 
 /// Identifiers forbidden in pure crates, with reasons.
 const IMPURE: &[(&str, &str)] = &[
@@ -50,6 +49,7 @@ pub(crate) fn tidy() -> Result<(), String> {
     let list = fs::read_to_string(root().join(functions::ALLOWLIST)).unwrap_or_default();
     errors.extend(functions::check(&sources, &list));
     errors.extend(layers::check(&sources));
+    errors.extend(features::check(&sources));
     for folder in ["crates", "proto", "tests", "bench", "scripts", "docs"] {
         let texts = files(folder, &[".rs", ".py", ".js", ".sh", ".proto", ".toml", ".md"])?;
         errors.extend(texts.iter().flat_map(unfinished_markers));

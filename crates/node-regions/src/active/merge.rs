@@ -149,7 +149,7 @@ impl Session {
             notes.push(note.encode());
             held.pause().await;
         }
-        node.append_with_notes(Some(slot), &commands, &notes);
+        node.append_with_attachments(Some(slot), &commands, &notes);
         node.regions.active.conflicts.fetch_add(merged.conflicts, Ordering::Relaxed);
         node.regions.stats.slots_copied.fetch_add(is_copy.into(), Ordering::Relaxed);
         // A blocked pop writes, so it must follow the merge in the log. One that needs another

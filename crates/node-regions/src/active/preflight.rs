@@ -1,7 +1,6 @@
 //! The checks before `join` changes anything.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
@@ -12,6 +11,7 @@ use slotward_node::Node;
 use slotward_node::execution::worker::Worker;
 use slotward_node_base::platform::clock;
 use slotward_node_base::platform::memory::human_bytes;
+use slotward_topology::Features;
 use tokio::sync::oneshot;
 use tokio::task::{JoinSet, yield_now};
 
@@ -79,7 +79,7 @@ pub(super) async fn check_version(node: &Arc<Node>) -> anyhow::Result<()> {
 /// An older leader would append the membership without understanding it.
 async fn check_sentinels(node: &Node) -> anyhow::Result<()> {
     let deadline = Instant::now() + FEATURES_TIMEOUT;
-    while !node.regions.active.is_supported.load(Ordering::Relaxed) {
+    while !node.cluster.sentinel_features.lock().includes(Features::ACTIVE_ACTIVE_V2) {
         ensure!(
             Instant::now() < deadline,
             "not all of its sentinels have the feature active-active-v2: upgrade them"
@@ -90,7 +90,7 @@ async fn check_sentinels(node: &Node) -> anyhow::Result<()> {
 }
 
 pub(super) async fn check_node(node: &Node, with_keys: bool) -> anyhow::Result<()> {
-    ensure!(node.tier().is_none(), "tier-dir is not supported in an active region");
+    node.check_can_merge()?;
     if !with_keys {
         return Ok(());
     }

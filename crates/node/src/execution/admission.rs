@@ -265,6 +265,17 @@ impl Admission {
                 .then_some(TOO_MUCH_METADATA)
         }
     }
+
+    /// Whether a write can be undone. The metadata of an active region cannot be rolled back.
+    #[inline]
+    pub(super) fn can_undo_writes(&self) -> bool {
+        !self.records_changes
+    }
+
+    /// Whether this master deletes an expired key only some time after it has begun to hide it.
+    pub(super) fn defers_expiry(&self) -> bool {
+        self.records_changes
+    }
 }
 
 /// Whether a slow script causes `BUSY` for all clients, or only for those it blocks. With `auto`, a

@@ -13,7 +13,6 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use slotward_commands::{EventClass, delete_command};
-use slotward_crdt::Change;
 use slotward_keyspace::{Db, ExpiryPolicy, Locked};
 use slotward_node_base::platform::clock;
 use slotward_node_base::platform::working_memory::WorkingMemory;
@@ -366,11 +365,10 @@ impl Evictor<'_> {
                 let mut command: OwnedArgs =
                     [delete_command(data.lazy_free.eviction), &key].into_iter().collect();
                 node.regions.mark_automatic(&mut command);
-                node.push_removal(
+                node.push_deletion(
                     handle.db,
                     handle.slot,
                     command.as_args(),
-                    || vec![Change::Deleted],
                     &mut self.deletions.commands,
                 );
             }

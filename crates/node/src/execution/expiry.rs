@@ -307,7 +307,7 @@ struct Reaper<'a> {
     node: &'a Node,
     live: &'a LiveSettings,
     now: UnixMillis,
-    /// Whether an active region does not wait for extensions of a TTL.
+    /// Whether to ignore [`Node::may_expire_in`], because memory is short.
     is_urgent: bool,
     deletions: HeldWrites,
     keys: usize,

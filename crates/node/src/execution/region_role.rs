@@ -69,8 +69,12 @@ impl Node {
     }
 
     fn set_membership(&self, membership: Option<Membership>) {
-        if membership.is_some() {
-            self.refuse_tier_in_active_region();
+        // `join` refuses such a node, but one may be added or reconfigured later.
+        if membership.is_some()
+            && let Err(error) = self.check_can_merge()
+        {
+            tracing::error!("exiting: {error}");
+            std::process::exit(1);
         }
         let step = |membership: &Membership| (membership.identity(), membership.phase);
         let before = self.regions.active.membership.swap(membership.clone().map(Arc::new));
@@ -145,6 +149,17 @@ impl Node {
     pub fn set_region_mode(&self, mode: Mode) {
         self.regions.set_mode(mode);
         self.pause.set_switching(mode == Mode::Paused);
+    }
+
+    /// Call on a new master, before its first write.
+    pub(crate) async fn resume_regions(&self, epoch: Epoch) {
+        // Rule 9: the era begins before the first write.
+        if self.regions.region().is_some() || self.regions.is_counting() {
+            self.barrier.run(|| self.log_region_role()).await;
+        }
+        if self.regions.active.used_metadata().is_some() {
+            self.barrier.run(|| self.resume_metadata(epoch)).await;
+        }
     }
 
     /// Starts an era before a primary's master writes (rule 9), or ends counting if there is no

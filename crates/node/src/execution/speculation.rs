@@ -55,8 +55,7 @@ impl Speculation {
 impl ExecutionContext<'_> {
     /// Whether scripts may speculate. `MONITOR` would show the commands of an abandoned attempt.
     pub(super) fn may_speculate(&self) -> bool {
-        // The metadata of an active region cannot be rolled back.
-        !self.node.observe.has_watchers() && !self.admission.records_changes
+        !self.node.observe.has_watchers() && self.admission.can_undo_writes()
     }
 
     /// Starts a speculation. The undo log must be open.

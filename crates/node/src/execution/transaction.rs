@@ -503,11 +503,11 @@ fn has_watched_changed(
     for (watch, before) in watched.with_presence() {
         db.select(watch.db());
         let key = db.key(watch.key());
-        // The lookup deletes an expired key, which dirties its watch. An active region deletes it later.
+        // The lookup deletes an expired key, which dirties its watch, unless that is deferred.
         let exists = db.exists(&key);
         has_changed |= match before {
-            Presence::Visible if admission.records_changes && !exists => true,
-            Presence::Hidden if admission.records_changes => exists,
+            Presence::Visible if admission.defers_expiry() && !exists => true,
+            Presence::Hidden if admission.defers_expiry() => exists,
             _ => watch.is_dirty(),
         };
     }

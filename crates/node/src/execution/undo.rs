@@ -147,10 +147,9 @@ impl ExecutionContext<'_> {
             log.effects_before_read = Some(effect_count);
             return false;
         }
-        // The metadata of an active region cannot be rolled back.
         if !info.is_self_contained
             || info.flags.contains(Flags::FOLLOWS_COMPACTION_RULES)
-            || (is_write && admission.records_changes)
+            || (is_write && !admission.can_undo_writes())
         {
             log.is_complete = false;
             return false;

@@ -9,7 +9,7 @@ use std::cell::RefCell;
 use std::ops::Range;
 
 use slotward_keyspace::Locked;
-use slotward_replication::Sequence;
+use slotward_replication::{Sequence, is_attachment};
 use slotward_resp::Args;
 use slotward_types::{ReplOffset, Slot};
 use smallvec::SmallVec;
@@ -122,10 +122,9 @@ impl ExecutionContext<'_> {
             Some([rewritten]) if rewritten.as_args().bytes_total() <= COMMAND_BYTES_MAX => {
                 commands.push(db, slot, rewritten.as_args());
             }
-            // In an active region, each write is followed by its note.
-            Some(unit @ [write, note])
-                if self.admission.records_changes
-                    && write.as_args().bytes_total() + note.as_args().bytes_total()
+            Some(unit @ [write, attachment])
+                if is_attachment(attachment.as_args())
+                    && write.as_args().bytes_total() + attachment.as_args().bytes_total()
                         <= COMMAND_BYTES_MAX =>
             {
                 commands.push_transaction(db, slot, unit.iter().map(|command| command.as_args()));

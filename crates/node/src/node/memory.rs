@@ -81,10 +81,8 @@ impl Node {
     /// The memory that counts towards `maxmemory`. Cheap enough for every command.
     #[inline]
     pub fn memory_counted(&self) -> u64 {
-        // In an active region, an eviction adds metadata that may be larger than its key.
-        let metadata = self.regions.active.metadata_bytes();
-        memory::allocated()
-            .saturating_sub(self.memory.not_counted.load(Ordering::Relaxed) + metadata)
+        let buffers = self.memory.not_counted.load(Ordering::Relaxed);
+        memory::allocated().saturating_sub(buffers + self.regions.uncounted_bytes())
     }
 
     /// Like [`Node::memory_counted`], after measuring the excluded buffers again.

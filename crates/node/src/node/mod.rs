@@ -1,5 +1,6 @@
 //! The node: everything that its workers, its replication and its control plane share.
 
+mod active;
 pub mod capacity;
 pub(crate) mod cluster_change;
 pub(crate) mod directory;
@@ -8,7 +9,6 @@ pub mod live;
 mod log_chunks;
 mod member_auth;
 pub(crate) mod memory;
-pub(crate) mod notes;
 pub mod positions;
 mod replication_limits;
 pub mod role;
@@ -44,7 +44,7 @@ use slotward_node_base::services::maintenance::MaintenanceContext;
 use slotward_node_base::services::observe::Observe;
 use slotward_node_base::services::pause::{Pause, Paused};
 use slotward_node_base::services::pubsub::PubSub;
-use slotward_node_base::services::regions::{Mode, RegionState};
+use slotward_node_base::services::regions::RegionState;
 use slotward_node_base::services::release_marker::has_release_marker;
 use slotward_node_base::services::stats::Stats;
 use slotward_node_base::services::tier::Tier;
@@ -362,13 +362,7 @@ impl Node {
         has_lease: bool,
         paused: bool,
     ) -> ExpiryPolicy {
-        // In an active region, reading a key must not delete it: its TTL may have been extended
-        // elsewhere.
-        if role.is_master()
-            && has_lease
-            && !paused
-            && matches!(self.regions.gate().mode(), Mode::Off | Mode::Primary)
-        {
+        if role.is_master() && has_lease && !paused && self.regions.gate().expires_on_access() {
             ExpiryPolicy::Delete
         } else {
             ExpiryPolicy::Hide

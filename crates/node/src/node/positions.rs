@@ -3,15 +3,16 @@
 //!
 //! Rule numbers refer to docs/internals/cross-region.md.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use slotward_commands::{CommandLookup, Flags, KeyShape};
+use slotward_crdt::Clock;
 use slotward_node_base::platform::random::random_bytes;
 use slotward_node_base::services::regions::{Counter, Freshness};
-use slotward_regions::{Era, Record, Scope, SlotPositions, Tenure};
+use slotward_regions::{Era, Position, Record, Scope, SlotPositions, Tenure};
 use slotward_replication::{StreamLimits, StreamParser, Unit};
 use slotward_resp::Args;
 use slotward_topology::SlotRanges;
@@ -303,5 +304,33 @@ impl Node {
     pub fn owns(&self, slot: Slot) -> bool {
         self.cluster.served_slots.contains(slot)
             || (self.cluster.slot_map.load().is_mine(slot) && !self.cluster.moves.hides(slot))
+    }
+
+    /// Drops all that relates the data to other regions, when the data are replaced. See
+    /// [`Node::replace_positions`] for `restart_log`.
+    pub(crate) fn reset_region_state(&self, restart_log: impl FnOnce()) {
+        self.replace_metadata(None);
+        self.replace_positions(None, restart_log);
+    }
+
+    /// The positions at which two regions have equal data in these slots.
+    /// All slots of a non-clustered group share that of slot 0.
+    pub(crate) fn comparable_positions(&self, slots: &SlotRanges) -> BTreeMap<Slot, Position> {
+        if let Some(metadata) = self.regions.active.used_metadata() {
+            // Active regions have the same data in a slot if they have the same vector.
+            let position = |slot| {
+                let clock = metadata.clock(slot).filter(Clock::is_confirmed)?;
+                Some((slot, Position { era: Era(clock.vector.fingerprint()), count: 0 }))
+            };
+            return slots.slots().filter_map(position).collect();
+        }
+        let is_cluster = self.is_cluster();
+        self.with_positions(|positions, _| {
+            let position = |slot| {
+                let lineage = positions.get(if is_cluster { slot } else { Slot::ZERO })?;
+                Some((slot, lineage.position()))
+            };
+            slots.slots().filter_map(position).collect()
+        })
     }
 }

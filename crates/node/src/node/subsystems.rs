@@ -23,7 +23,7 @@ use slotward_node_base::services::rollback::Rollbacks;
 use slotward_node_base::services::secret_record::SecretRecord;
 use slotward_node_base::services::stalls::Stalls;
 use slotward_node_base::services::tls::Security;
-use slotward_topology::{Health, SlotMap};
+use slotward_topology::{Features, Health, SlotMap};
 use tokio::runtime::Handle;
 
 use super::{Rebind, SentinelFiles};
@@ -89,6 +89,8 @@ pub struct ClusterState {
     pub(crate) control: Box<dyn ControlPlane>,
     /// The health of all nodes, as last reported by the sentinels.
     pub(crate) health: ArcSwap<Health>,
+    /// The features that all sentinels support.
+    pub sentinel_features: Mutex<Features>,
     /// How to reach the other members.
     pub directory: Arc<Directory>,
     /// Whether the sentinels know this run of the process. Until then, it has no role.
@@ -112,6 +114,7 @@ impl ClusterState {
             moves: Moves::default(),
             control,
             health: ArcSwap::default(),
+            sentinel_features: Mutex::default(),
             directory: Arc::default(),
             is_registered: AtomicBool::new(false),
             registration_error: Mutex::default(),

@@ -79,13 +79,13 @@ impl Node {
         is_indexed || self.tier().is_some_and(|tier| tier.pins.contains(key))
     }
 
-    /// Ends a node with a tier that finds itself in an active region, whose merges read values in
-    /// place. `join` refuses such nodes, but one may be added or reconfigured later.
-    pub(crate) fn refuse_tier_in_active_region(&self) {
-        if self.tier().is_some() {
-            tracing::error!("exiting: tier-dir is not supported in an active region");
-            std::process::exit(1);
-        }
+    /// Whether the node may be part of an active region.
+    ///
+    /// # Errors
+    /// If it has a tier, because merges read values in place.
+    pub fn check_can_merge(&self) -> anyhow::Result<()> {
+        anyhow::ensure!(self.tier().is_none(), "tier-dir is not supported in an active region");
+        Ok(())
     }
 }
 

@@ -75,9 +75,9 @@ pub enum LoadError {
     /// An index definition is invalid.
     #[error("a search index cannot be loaded: {0}")]
     Search(String),
-    /// A metadata record of an active region is invalid.
+    /// Other state beside the keys is invalid.
     #[error(transparent)]
-    Note(#[from] slotward_crdt::Error),
+    Part(Box<dyn std::error::Error + Send + Sync>),
     /// The data fit neither in memory nor on disk.
     #[error(transparent)]
     Capacity(#[from] CapacityError),
@@ -114,7 +114,7 @@ impl LoadError {
             LoadError::NoSuchDatabase(_)
             | LoadError::Function(_)
             | LoadError::Search(_)
-            | LoadError::Note(_)
+            | LoadError::Part(_)
             | LoadError::Capacity(_) => true,
             LoadError::Spool(_) | LoadError::ThreadExited | LoadError::Stopped => false,
         }

@@ -35,6 +35,8 @@ pub(crate) struct LoadedRdb {
     pub(crate) file: Box<dyn FileSource>,
     /// Bytes already read past the end of the RDB.
     pub(crate) trailing_bytes: Vec<u8>,
+    /// Whether the state beside the keys refers to those that have expired.
+    needs_expired_keys: bool,
 }
 
 /// Loads the RDB at the start of a file, using all cores. `current` comes from `Loading::begin`.
@@ -61,8 +63,9 @@ pub(crate) async fn load_rdb(
     let outcome = current.with_progress_log(receiver).await;
     let (mut metadata, file, rest) = outcome.map_err(|_| LoadError::ThreadExited)??;
     node.load_positions(metadata.aux.get(POSITIONS_AUX));
+    let needs_expired_keys = metadata.parts.need_expired_keys();
     install_parts(node, std::mem::take(&mut metadata.parts)).await?;
-    Ok(LoadedRdb { metadata, file, trailing_bytes: rest })
+    Ok(LoadedRdb { metadata, file, trailing_bytes: rest, needs_expired_keys })
 }
 
 /// Runs on the applier, because functions are compiled in a worker's interpreter.
@@ -149,7 +152,7 @@ pub(crate) async fn load_snapshot(node: &Arc<Node>) -> anyhow::Result<()> {
         let is_verified = has_checksum(&mut *loaded.file, end)?;
         node.replication.restore_position(position, is_master, is_verified);
         node.replication.set_shard_epoch(snapshot::parse_epoch_aux(&loaded.metadata.aux));
-        if is_master && node.regions.active.used_metadata().is_none() {
+        if is_master && !loaded.needs_expired_keys {
             // Replicas that partially resync still hold these keys, so propagate their expiry.
             current.progress.expired_keys.fetch_add(remove_expired(node), Ordering::Relaxed);
         }

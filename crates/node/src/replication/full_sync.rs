@@ -177,8 +177,7 @@ impl Follower {
         );
         let id = random_id();
         let forget_position = || {
-            node.replace_metadata(None);
-            node.replace_positions(None, || node.replication.log.restart(id, ReplOffset(0), None));
+            node.reset_region_state(|| node.replication.log.restart(id, ReplOffset(0), None));
         };
         node.barrier.run(forget_position).await;
     }

@@ -324,7 +324,7 @@ async fn apply_units(
     let node = &follower.node;
     let mut append = |batch: &UnitBatch, _: &[Failure]| {
         if batch.has_attachments {
-            apply_notes(node, batch.bytes());
+            node.apply_master_attachments(batch.bytes());
         }
         let end = node.replication.log.append_verbatim(batch.bytes(), batch.db, Target::Barrier);
         assert_eq!(end, batch.end, "a replica's log offset must match its master's");
@@ -437,7 +437,7 @@ async fn run_scripts(
 /// Appends a unit's bytes to our log verbatim.
 fn append_unit(node: &Node, unit: &Unit<'_>, target: Target) {
     if unit.has_attachments {
-        apply_notes(node, unit.bytes());
+        node.apply_master_attachments(unit.bytes());
     }
     let log = &node.replication.log;
     let end = if unit.is_control {
@@ -453,13 +453,4 @@ fn append_unit(node: &Node, unit: &Unit<'_>, target: Target) {
     };
     // Rule 9: partial resyncs and the choice of a successor both compare offsets across nodes.
     assert_eq!(end, unit.end, "a replica's log offset must match its master's");
-}
-
-/// After a damaged note, the replica keeps no metadata. If it is promoted, it then copies its slots
-/// from the other region.
-fn apply_notes(node: &Node, units: &[u8]) {
-    if let Err(error) = node.apply_notes(units) {
-        tracing::error!("{error}");
-        node.replace_metadata(None);
-    }
 }

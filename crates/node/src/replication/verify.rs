@@ -1,13 +1,11 @@
 //! Summarizes the data at a mark in the replication stream. See [`slotward_verify`].
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Instant;
 
 use anyhow::ensure;
 use parking_lot::Mutex;
 use slotward_commands::DigestScope;
-use slotward_crdt::Clock;
 use slotward_keyspace::{
     DbIndex, EntryRef, LargeEntry, SnapshotId, SnapshotSink, WalkCursor, WalkStep,
 };
@@ -15,8 +13,7 @@ use slotward_node_base::platform::threads::Yielder;
 use slotward_node_base::services::pause::Paused;
 use slotward_node_base::services::pressure::{PendingEntry, Pressure};
 use slotward_node_base::services::verify::Outcome;
-use slotward_regions::{Era, Position};
-use slotward_types::{Slot, slot_of};
+use slotward_types::slot_of;
 use slotward_verify::{KeyDigest, Mark, Summary};
 
 use crate::node::Node;
@@ -69,7 +66,10 @@ impl Job {
     /// Call inside a barrier action.
     fn begin(node: &Arc<Node>, mark: Mark) -> Job {
         let sink = Arc::new(Sink {
-            summary: Mutex::new(Summary::new(mark.slots.clone(), positions(node, &mark))),
+            summary: Mutex::new(Summary::new(
+                mark.slots.clone(),
+                node.comparable_positions(&mark.slots),
+            )),
             scope: node.digest_scope(),
             mark,
             large_entries: Mutex::default(),
@@ -129,26 +129,6 @@ impl Drop for Job {
     fn drop(&mut self) {
         drop(self.node.keyspace.end_snapshot(self.snapshot));
     }
-}
-
-/// The positions of the mark's slots. All slots of a non-clustered group share that of slot 0.
-fn positions(node: &Node, mark: &Mark) -> BTreeMap<Slot, Position> {
-    if let Some(metadata) = node.regions.active.used_metadata() {
-        // Active regions have the same data in a slot if they have the same vector.
-        let position = |slot| {
-            let clock = metadata.clock(slot).filter(Clock::is_confirmed)?;
-            Some((slot, Position { era: Era(clock.vector.fingerprint()), count: 0 }))
-        };
-        return mark.slots.slots().filter_map(position).collect();
-    }
-    let is_cluster = node.is_cluster();
-    node.with_positions(|positions, _| {
-        let position = |slot| {
-            let lineage = positions.get(if is_cluster { slot } else { Slot::ZERO })?;
-            Some((slot, lineage.position()))
-        };
-        mark.slots.slots().filter_map(position).collect()
-    })
 }
 
 /// Receives entries from the scan, and from writers that are about to modify them.

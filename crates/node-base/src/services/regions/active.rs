@@ -1,13 +1,12 @@
 //! The node's state for active-active replication (docs/internals/active-active.md).
 
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwapOption;
 use parking_lot::Mutex;
 use slotward_crdt::{Metadata, REGIONS_MAX, RegionId, Timestamp};
 use slotward_regions::active::{ActiveMaster, Membership, Roster};
-use slotward_topology::Features;
 use slotward_types::UnixMillis;
 
 use super::outbox::Outbox;
@@ -23,8 +22,6 @@ pub const NO_TIME_LIMIT: i64 = 0;
 pub struct ActiveState {
     /// The membership in effect on this node.
     pub membership: ArcSwapOption<Membership>,
-    /// Whether all sentinels have the feature `active-active-v2`.
-    pub is_supported: AtomicBool,
     /// Allocated on first use.
     metadata: OnceLock<Metadata>,
     /// The latest time that the other region would accept, in Unix milliseconds (rule 15).
@@ -52,12 +49,6 @@ pub struct ActiveState {
 }
 
 impl ActiveState {
-    /// Records the features that all sentinels support.
-    pub fn set_features(&self, of_sentinels: Features) {
-        self.is_supported
-            .store(of_sentinels.includes(Features::ACTIVE_ACTIVE_V2), Ordering::Relaxed);
-    }
-
     /// The region's membership, if it is active.
     pub fn membership(&self) -> Option<Arc<Membership>> {
         self.membership.load_full()

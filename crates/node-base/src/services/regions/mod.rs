@@ -88,6 +88,13 @@ impl Gate {
         }
         Ok(())
     }
+
+    /// Whether an access may delete an expired key. In an active region, its TTL may have been
+    /// extended elsewhere.
+    #[inline]
+    pub fn expires_on_access(self) -> bool {
+        matches!(self.mode(), Mode::Off | Mode::Primary)
+    }
 }
 
 /// A follower's data in `slots` includes all writes acknowledged before `as_of`. Valid for one
@@ -271,5 +278,12 @@ impl RegionState {
     /// Identifies the slot's current stay on this node.
     pub fn tenure(&self, slot: Slot) -> Tenure {
         Tenure(self.departures(slot).load(Ordering::SeqCst))
+    }
+
+    /// Memory that must cause no eviction. In an active region, an eviction adds metadata that may be
+    /// larger than its key.
+    #[inline]
+    pub fn uncounted_bytes(&self) -> u64 {
+        self.active.metadata_bytes()
     }
 }

@@ -268,8 +268,7 @@ pub(super) async fn flush_data(node: &Arc<Node>) {
     let had_keys = has_keys(node);
     let flush = || {
         let detached = node.keyspace.flush(DbSet::All);
-        node.replace_positions(None, || ());
-        node.replace_metadata(None);
+        node.reset_region_state(|| ());
         node.tracking.flush();
         detached
     };

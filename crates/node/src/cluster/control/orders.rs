@@ -157,13 +157,7 @@ impl DataPlaneControl {
             }
             Order::BecomeMaster { epoch } => {
                 replication.become_master(node, self.me, epoch).await;
-                // Rule 9 of docs/internals/cross-region.md: the era begins before the first write.
-                if node.regions.region().is_some() || node.regions.is_counting() {
-                    node.barrier.run(|| node.log_region_role()).await;
-                }
-                if node.regions.active.used_metadata().is_some() {
-                    node.barrier.run(|| node.resume_metadata(epoch)).await;
-                }
+                node.resume_regions(epoch).await;
                 // The sentinels' next acknowledgements grant the lease, which ends this pause.
                 node.pause.hold(Paused::Everything, clock::boot_now() + PAUSE_MAX);
                 self.set_role(true, epoch);

@@ -45,7 +45,6 @@ use crate::execution::eviction::{self, MemoryStatus};
 use crate::execution::locking::{self, SharedGuard};
 use crate::execution::worker::Worker;
 use crate::node::Node;
-use crate::node::notes::notes_in;
 use crate::persistence::rollback;
 use crate::state::moves::{Event, Moves, StageAck, UnservedSlots};
 use flush::DurableOffsets;
@@ -546,24 +545,24 @@ fn same_slot_batch<'u>(
 async fn execute_unit(applier: &mut Applier<'_>, unit: &Unit<'_>) -> anyhow::Result<()> {
     let commands: SmallVec<[(DbIndex, Args<'_>); 4]> =
         unit.commands().map(|(db, args)| (DbIndex(db), args)).collect();
-    let notes: Vec<_> =
-        if unit.has_attachments { notes_in(unit.bytes()).collect() } else { Vec::new() };
-    if !commands.is_empty() || !notes.is_empty() {
+    let attachments =
+        if unit.has_attachments { Node::known_attachments(unit.bytes()) } else { Vec::new() };
+    if !commands.is_empty() || !attachments.is_empty() {
         let node = &applier.worker().node;
         ApplyError::check(node, &commands)?;
         let slot = slot_of_unit(node, &commands);
-        let mut noted = Ok(());
+        let mut applied = Ok(());
         let append = |has_succeeded: bool| {
             if !has_succeeded {
                 return;
             }
-            if !notes.is_empty() {
-                noted = node.apply_notes(unit.bytes());
+            if !attachments.is_empty() {
+                applied = node.apply_attachments(unit.bytes());
             }
-            node.append_with_notes(slot, &commands, &notes);
+            node.append_with_attachments(slot, &commands, &attachments);
         };
         applier.apply_if(&commands, || true, append).await;
-        noted?;
+        applied?;
     } else if let Some(record) = Record::from_unit(unit.bytes()) {
         let _barrier = applier.worker().participant.enter();
         applier.worker().node.append_record(&record);

@@ -9,14 +9,12 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
 use slotward_commands::{CommandLookup, Flags};
-use slotward_crdt::Note;
 use slotward_failover::{MoveEvent, StageKey};
 use slotward_keyspace::{Db, DbIndex, Locked};
 use slotward_node_base::platform::clock;
 use slotward_node_base::platform::stream::Stream;
 use slotward_regions::Record;
-use slotward_replication::attachment_unit;
-use slotward_replication::{Frame, Target};
+use slotward_replication::{Frame, Target, attachment_unit};
 use slotward_resp::encode_command;
 use slotward_topology::{Member, SlotRanges};
 use slotward_types::{ReplOffset, Slot, slot_of};
@@ -27,7 +25,6 @@ use super::copy::{self, Commands, END_OF_PARTS};
 use super::wire;
 use crate::execution::worker::Worker;
 use crate::node::Node;
-use crate::node::notes::notes_in;
 
 /// Maximum log bytes scanned per batch.
 const CHUNK_BYTES: usize = 256 << 10;
@@ -135,11 +132,10 @@ async fn send_slots(
         node.cluster.moves.reports.begin_copy(job.key.id, count_keys(worker, &slots).await);
     let capture = || {
         let lineages = node.with_positions(|positions, _| positions.lineages(&job.slots));
-        (lineages, node.metadata_snapshot(&job.slots))
+        (lineages, node.capture_attachments(&job.slots))
     };
-    let (mut copy, (lineages, metadata)) =
+    let (mut copy, (lineages, mut attachments)) =
         copy::begin(node, slots.clone(), progress, capture).await?;
-    let mut notes = metadata.into_notes();
     let mut positions = Record::Set(lineages).for_move(&job.slots);
     let at = copy.changes.position();
     let id = job.key.id;
@@ -147,7 +143,7 @@ async fn send_slots(
     let report_progress = || node.cluster.moves.notify(MoveEvent::CopyProgress { id, attempt });
     let mut throttle = Throttle { excess_bytes: 0.0, since: Instant::now() };
     for number in 0u32.. {
-        let mut part = match part_of_notes(&mut notes) {
+        let mut part = match part_of_attachments(&mut attachments) {
             Some(part) => part,
             None => copy.parts.recv().await.context("the copy ended early")?,
         };
@@ -176,13 +172,13 @@ async fn send_slots(
     send_changes(node, job, link, copy, end_rx).await
 }
 
-/// The next part with an active region's metadata, if any is left.
-fn part_of_notes(notes: &mut dyn Iterator<Item = Note>) -> Option<Vec<u8>> {
+/// The next part with attachments, if any are left.
+fn part_of_attachments(attachments: &mut dyn Iterator<Item = Vec<u8>>) -> Option<Vec<u8>> {
     let mut part = Vec::new();
     while part.len() < CHUNK_BYTES
-        && let Some(note) = notes.next()
+        && let Some(attachment) = attachments.next()
     {
-        part.extend(attachment_unit(&[note.encode()]));
+        part.extend(attachment_unit(&[attachment]));
     }
     (!part.is_empty()).then_some(part)
 }
@@ -317,11 +313,9 @@ impl SlotFilter<'_> {
         }
         match (moving, others) {
             (0, _) => {
-                let notes = notes_in(bytes)
-                    .filter_map(|note| Note::decode(note).ok()?.for_move(self.slots));
-                let notes: Vec<_> = notes.map(|note| note.encode()).collect();
-                if !notes.is_empty() {
-                    self.keep(frame, &attachment_unit(&notes));
+                let attachments = Node::attachments_for_move(bytes, self.slots);
+                if !attachments.is_empty() {
+                    self.keep(frame, &attachment_unit(&attachments));
                 }
             }
             (_, 0) => self.keep(frame, bytes),

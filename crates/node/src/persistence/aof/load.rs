@@ -493,7 +493,7 @@ async fn replay(
             position.on_unit(&unit);
             worker.node.count_loaded(&unit);
             if unit.has_attachments
-                && let Err(error) = worker.node.apply_notes(unit.bytes())
+                && let Err(error) = worker.node.apply_attachments(unit.bytes())
             {
                 batches.finish(ignore).await.map_err(batch_error)?;
                 return Err(corruption(name, file_bytes, at.0, &error));

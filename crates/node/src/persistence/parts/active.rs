@@ -13,8 +13,8 @@ pub(super) struct MetadataPart;
 
 impl SnapshotPart for MetadataPart {
     fn capture(&self, node: &Node, is_whole: bool, _writer: &mut Writer) -> Option<LateFields> {
-        let snapshot = is_whole.then(|| node.metadata_snapshot(&SlotRanges::full()))?;
-        Some(Box::new(snapshot.into_notes().map(|note| (NOTE_AUX, note.encode()))))
+        let notes = is_whole.then(|| node.capture_attachments(&SlotRanges::full()))?;
+        Some(Box::new(notes.map(|note| (NOTE_AUX, note))))
     }
 
     fn loader(&self) -> Box<dyn PartLoader> {
@@ -29,7 +29,8 @@ impl PartLoader for Loader {
     fn read(&mut self, event: Event) -> Result<Option<Event>, LoadError> {
         match event {
             Event::Aux { name, value } if name == NOTE_AUX.as_bytes() => {
-                self.0.get_or_insert_default().apply(&Note::decode(&value)?);
+                let note = Note::decode(&value).map_err(|error| LoadError::Part(error.into()))?;
+                self.0.get_or_insert_default().apply(&note);
                 Ok(None)
             }
             other => Ok(Some(other)),

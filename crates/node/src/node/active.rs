@@ -1,14 +1,14 @@
 //! Keeps the metadata of active-active replication in step with the replication log.
 //!
+//! Its records travel as attachments, which the log, the AOF and slot moves carry without reading them.
+//!
 //! **Invariant:** a note is logged in one transaction with the commands that it describes, and no
 //! barrier action runs between its effect and its append.
 
 use std::sync::atomic::Ordering;
 
 use slotward_commands::DigestScope;
-use slotward_crdt::{
-    Change, EmptyStore, Error, KeyName, Metadata, NOTE_PREFIX, Note, Snapshot, Store,
-};
+use slotward_crdt::{Change, EmptyStore, Error, KeyName, Metadata, NOTE_PREFIX, Note, Store};
 use slotward_keyspace::DbIndex;
 use slotward_node_base::platform::clock;
 use slotward_node_base::services::regions::Mode;
@@ -27,12 +27,12 @@ const METADATA_DIVISOR: u64 = 4;
 const HEALTHY_STABLE_AGE_MS: i64 = 5000;
 
 /// The encoded notes in some units of a log.
-pub(crate) fn notes_in(units: &[u8]) -> impl Iterator<Item = &[u8]> {
+fn notes_in(units: &[u8]) -> impl Iterator<Item = &[u8]> {
     attachments(units).filter(|bytes| bytes.starts_with(NOTE_PREFIX))
 }
 
 /// The command that carries a note.
-pub(crate) fn note_command(note: &Note) -> OwnedArgs {
+fn note_command(note: &Note) -> OwnedArgs {
     attachment_command(&note.encode()).into_iter().collect()
 }
 
@@ -48,7 +48,7 @@ impl Node {
     /// # Errors
     ///
     /// If a note is damaged.
-    pub(crate) fn apply_notes(&self, units: &[u8]) -> Result<(), Error> {
+    pub(crate) fn apply_attachments(&self, units: &[u8]) -> Result<(), Error> {
         for note in notes_in(units) {
             let metadata = self.regions.active.metadata();
             let was_empty = metadata.is_empty();
@@ -58,6 +58,26 @@ impl Node {
             }
         }
         Ok(())
+    }
+
+    /// After a damaged note, the replica keeps no metadata. If it is promoted, it then copies its slots
+    /// from the other region.
+    pub(crate) fn apply_master_attachments(&self, units: &[u8]) {
+        if let Err(error) = self.apply_attachments(units) {
+            tracing::error!("{error}");
+            self.replace_metadata(None);
+        }
+    }
+
+    /// The attachments in these units that [`Node::apply_attachments`] applies.
+    pub(crate) fn known_attachments(units: &[u8]) -> Vec<&[u8]> {
+        notes_in(units).collect()
+    }
+
+    /// Those of them that concern a move of these slots, narrowed to the slots.
+    pub(crate) fn attachments_for_move(units: &[u8], slots: &SlotRanges) -> Vec<Vec<u8>> {
+        let notes = notes_in(units).filter_map(|note| Note::decode(note).ok()?.for_move(slots));
+        notes.map(|note| note.encode()).collect()
     }
 
     /// Adopts the metadata of a snapshot, or drops all. No write may be in progress.
@@ -70,10 +90,15 @@ impl Node {
         self.regions.changed.send_replace(());
     }
 
-    /// Call inside a barrier action.
-    pub(crate) fn metadata_snapshot(&self, slots: &SlotRanges) -> Snapshot {
+    /// The attachments that recreate the metadata of these slots. Call inside a barrier action. They
+    /// are encoded only as they are read, which would take too long there.
+    pub(crate) fn capture_attachments(
+        &self,
+        slots: &SlotRanges,
+    ) -> impl Iterator<Item = Vec<u8>> + use<> {
         let metadata = self.regions.active.used_metadata();
-        metadata.map(|metadata| metadata.snapshot(slots)).unwrap_or_default()
+        let snapshot = metadata.map(|metadata| metadata.snapshot(slots)).unwrap_or_default();
+        snapshot.into_notes().map(|note| note.encode())
     }
 
     /// Logs notes that have taken effect on this master, and change no values. Call inside the
@@ -92,7 +117,7 @@ impl Node {
     }
 
     /// Logs commands that have run, and their encoded notes. The slots must be locked.
-    pub fn append_with_notes(
+    pub fn append_with_attachments(
         &self,
         slot: Option<Slot>,
         commands: &[(DbIndex, Args<'_>)],
@@ -158,6 +183,17 @@ impl Node {
             slot,
             [command].into_iter().chain(notes.iter().map(OwnedArgs::as_args)),
         );
+    }
+
+    /// Like [`Node::push_removal`], for a whole key.
+    pub(crate) fn push_deletion(
+        &self,
+        db: DbIndex,
+        slot: Slot,
+        command: Args<'_>,
+        out: &mut Sequence,
+    ) {
+        self.push_removal(db, slot, command, || vec![Change::Deleted], out);
     }
 
     /// Drops what is left from an earlier group. Call on a master, inside a barrier action.
