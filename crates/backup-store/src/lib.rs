@@ -4,7 +4,7 @@
 //!
 //! **Invariant:** files appear atomically once complete; an aborted upload leaves nothing behind.
 
-mod folder;
+mod directory;
 mod s3;
 
 use std::io::{Read, Write};
@@ -13,9 +13,10 @@ use std::time::Duration;
 use anyhow::Context;
 use clap::Args;
 
-use folder::FolderStore;
-pub use folder::UNFINISHED_SUFFIX;
+use directory::DirectoryStore;
 use s3::S3Store;
+
+pub use directory::UNFINISHED_SUFFIX;
 
 /// S3 connection options. Credentials and unset options come from the standard AWS variables and
 /// files.
@@ -112,7 +113,7 @@ pub fn open(location: &str, options: &StoreOptions) -> anyhow::Result<Box<dyn St
                 s3_sse.is_none() && s3_sse_kms_key_id.is_none(),
                 "{location} is a directory, which has no server-side encryption: use --recipient"
             );
-            Ok(Box::new(FolderStore::new(location)))
+            Ok(Box::new(DirectoryStore::new(location)))
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Reads offloaded documents ahead, so that indexing waits for the disk without a slot lock.
 
 use parking_lot::Mutex;
-use slotward_keyspace::{Locked, Room};
+use slotward_keyspace::{FreeMemory, Locked};
 use slotward_tier::Prefetch;
 use slotward_types::Slot;
 
@@ -38,11 +38,13 @@ impl Search {
         if !reads.iter().all(Prefetch::is_done) {
             return false;
         }
-        match tiering.room() {
-            Room::Ample | Room::Tight => keys.iter().for_each(|key| view.load(&view.key(key))),
-            Room::Soon => return reads.is_empty(),
+        match tiering.free_memory() {
+            FreeMemory::Ample | FreeMemory::Tight => {
+                keys.iter().for_each(|key| view.load(&view.key(key)))
+            }
+            FreeMemory::Soon => return reads.is_empty(),
             // They are indexed all the same, and queries read them from the disk.
-            Room::None => {}
+            FreeMemory::None => {}
         }
         true
     }

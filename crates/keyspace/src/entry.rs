@@ -49,7 +49,7 @@ use crate::value::{Encoding, EntryRef, KeyRef, Kind, Str, StrBuf, Value, ValueRe
 
 pub(crate) use collection::{Collection, Foreign, collection_at, collection_ref};
 use lent::Lent;
-pub use lent::{LentValue, Loan};
+pub use lent::{LentValue, SnapshotRef};
 use other::Other;
 pub(crate) use shape::round_up;
 use shape::{

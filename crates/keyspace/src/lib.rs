@@ -35,14 +35,14 @@ pub use access::AccessRule;
 pub use bulk::Detached;
 pub use collections::*;
 pub use db::{Db, DefragCursor, ExpiredFields, ExpiryPolicy, SampledKey, SavedKey, SetExpiry};
-pub use entry::{LentValue, Loan, SHARED_BYTES_MIN};
+pub use entry::{LentValue, SHARED_BYTES_MIN, SnapshotRef};
 pub use hash::Key;
 pub use keyspace::{DbIndex, DbSet, Keyspace};
 pub use listen::{BulkChange, DbEvent, DbEvents, Listener, Observer};
 pub use lock::{AnyOrderGuard, LockWait, Locked, SlotGuard};
 pub use sampler::{KeyHandle, Sample, Sampler};
 pub use snapshot::{LargeEntry, SnapshotId, SnapshotSink, WalkCursor, WalkStep};
-pub use tiering::{OffloadedEntries, OffloadedEntry, Room, SizeRange, Tiering, loaded_bytes};
+pub use tiering::{FreeMemory, OffloadedEntries, OffloadedEntry, SizeRange, Tiering, loaded_bytes};
 pub use value::{
     Encoding, EncodingLimits, EntryRef, KeyRef, Kind, ObjectInfo, Str, StrBuf, Value, ValueRef,
     WrongType,

@@ -17,7 +17,7 @@ const TTL_MS_MIN: i64 = 10_000;
 
 /// Whether memory has room for more values.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Room {
+pub enum FreeMemory {
     /// Nothing needs to be offloaded.
     Ample,
     /// There is room, but other values are offloaded to keep it.
@@ -43,7 +43,7 @@ pub trait Tiering: Send + Sync {
     fn decode(&self, bytes: &[u8], limits: &EncodingLimits) -> Value;
 
     /// The state of memory.
-    fn room(&self) -> Room;
+    fn free_memory(&self) -> FreeMemory;
 
     /// Whether a read should bring this key's value back into memory.
     fn should_promote(&self, key: &SampledKey<'_>) -> bool;

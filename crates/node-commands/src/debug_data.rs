@@ -116,8 +116,8 @@ async fn load_snapshot(
     saved_offset: Option<slotward_types::ReplOffset>,
 ) -> anyhow::Result<Vec<Vec<u8>>> {
     let settings = node.live.load().settings.clone();
-    let (folder, name) = saves::rdb_location(&settings)?;
-    let file = folder.open(&name)?;
+    let (directory, name) = saves::rdb_location(&settings)?;
+    let file = directory.open(&name)?;
     let (sender, receiver) = oneshot::channel();
     let thread_node = node.clone();
     std::thread::Builder::new().name("load".into()).spawn(move || {

@@ -138,13 +138,13 @@ fn prepare(node: &Arc<Node>, settings: &Settings) -> anyhow::Result<()> {
 ///
 /// # Errors
 /// The errors that startup would report.
-pub fn replay_aof(config: Config, folder: &Path, names: &[String]) -> anyhow::Result<()> {
+pub fn replay_aof(config: Config, directory: &Path, names: &[String]) -> anyhow::Result<()> {
     clock::start_calibration();
     let workers = worker_count(config.settings());
     let node = Node::new(node_params(config, workers, features(None), None, Host::default())?)?;
     start_workers(&node, workers)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let outcome = runtime.block_on(aof::load_read_only(&node, folder, names));
+    let outcome = runtime.block_on(aof::load_read_only(&node, directory, names));
     node.process.shutdown.begin();
     outcome
 }

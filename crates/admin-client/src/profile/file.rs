@@ -90,18 +90,19 @@ impl ProfilesFile {
 }
 
 fn location() -> PathBuf {
-    let folder = variable("XDG_CONFIG_HOME").map_or_else(|| home().join(".config"), PathBuf::from);
+    let directory =
+        variable("XDG_CONFIG_HOME").map_or_else(|| home().join(".config"), PathBuf::from);
     variable("SLOTWARD_PROFILES_FILE")
-        .map_or_else(|| folder.join("slotward/profiles.yaml"), PathBuf::from)
+        .map_or_else(|| directory.join("slotward/profiles.yaml"), PathBuf::from)
 }
 
 /// Creates and locks the file's directory, so that concurrent changes are not lost.
 pub(super) fn lock() -> anyhow::Result<File> {
-    let folder = std::path::absolute(location())?.with_file_name("");
-    let locked = fs::create_dir_all(&folder)
-        .and_then(|()| File::open(&folder))
+    let directory = std::path::absolute(location())?.with_file_name("");
+    let locked = fs::create_dir_all(&directory)
+        .and_then(|()| File::open(&directory))
         .and_then(|it| it.lock().map(|()| it));
-    locked.with_context(|| format!("cannot lock {}", folder.display()))
+    locked.with_context(|| format!("cannot lock {}", directory.display()))
 }
 
 fn home() -> PathBuf {

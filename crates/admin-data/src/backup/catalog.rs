@@ -23,10 +23,14 @@ pub(super) fn list(
     let mut folders: BTreeMap<String, Listing> = BTreeMap::new();
     for file in store.list(&name.map(|name| format!("{name}/")).unwrap_or_default())? {
         let at = name.map_or_else(|| file.name.find('/'), |name| Some(name.len()));
-        if let Some((folder, rest)) =
+        if let Some((directory, rest)) =
             at.and_then(|at| Some((file.name.get(..at)?, file.name.get(at + 1..)?)))
         {
-            folders.entry(folder.to_owned()).or_default().0.insert(rest.to_owned(), file.clone());
+            folders
+                .entry(directory.to_owned())
+                .or_default()
+                .0
+                .insert(rest.to_owned(), file.clone());
         }
     }
     Ok(folders)
@@ -122,7 +126,9 @@ impl Listing {
 pub(super) fn no_backup_message(store: &dyn Store, location: &str, name: Option<&str>) -> String {
     let files = store.list("").unwrap_or_default();
     let nearby = files.iter().find_map(|file| file.name.strip_suffix(MANIFEST));
-    let hint = match nearby.map(|folder| (folder, folder.trim_end_matches('/').rsplit_once('/'))) {
+    let hint = match nearby
+        .map(|directory| (directory, directory.trim_end_matches('/').rsplit_once('/')))
+    {
         Some(("", _)) => {
             "; this is a single backup's directory: specify its parent and use --name".to_owned()
         }

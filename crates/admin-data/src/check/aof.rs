@@ -49,7 +49,7 @@ pub struct Options {
 /// The files of an AOF, in order.
 pub(super) struct AofFiles {
     pub(super) disk: EncryptedDisk,
-    folder: PathBuf,
+    directory: PathBuf,
     pub(super) names: Vec<String>,
     /// False for a lone incremental file, whose commands depend on the preceding files.
     is_complete: bool,
@@ -73,7 +73,7 @@ pub(super) fn run(options: &Options, replay_aof: ReplayAof) -> anyhow::Result<bo
     let mut databases = DEFAULT_DATABASES;
     for (index, name) in log.names.iter().enumerate() {
         let report = check(&log.disk, name, options.until)
-            .with_context(|| format!("cannot read {}", log.folder.join(name).display()))?;
+            .with_context(|| format!("cannot read {}", log.directory.join(name).display()))?;
         writeln!(out, "{name}: {}", describe(&report))?;
         databases = databases.max(report.databases);
         let Some(at) = report.verdict.truncate_at() else {
@@ -135,7 +135,7 @@ fn replay(
         directives: &directives,
         read: &mut |_| Ok(Vec::new()),
     };
-    replay_aof(slotward_config::load(Config::new(), sources)?, &log.folder, &log.names)
+    replay_aof(slotward_config::load(Config::new(), sources)?, &log.directory, &log.names)
 }
 
 fn is_empty(disk: &EncryptedDisk, name: &str) -> bool {
@@ -165,42 +165,42 @@ pub(super) fn describe(report: &AofCheckReport) -> String {
 fn find_files(path: &Path) -> anyhow::Result<AofFiles> {
     if path.is_dir() {
         let inner = path.join(DEFAULT_AOF_DIR);
-        let folder = if inner.is_dir() { inner } else { path.to_owned() };
-        let names = Folder::new(&folder).names()?;
+        let directory = if inner.is_dir() { inner } else { path.to_owned() };
+        let names = Folder::new(&directory).names()?;
         let manifests: Vec<&String> =
             names.iter().filter(|name| name.ends_with(".manifest")).collect();
         return match manifests[..] {
-            [only] => from_manifest(&folder, only),
-            [] => bail!("there is no manifest in {}", folder.display()),
-            _ => bail!("there are several logs in {}: specify a manifest", folder.display()),
+            [only] => from_manifest(&directory, only),
+            [] => bail!("there is no manifest in {}", directory.display()),
+            _ => bail!("there are several logs in {}: specify a manifest", directory.display()),
         };
     }
     let name =
         path.file_name().and_then(|name| name.to_str()).context("the path has no file name")?;
-    let folder = match path.parent() {
+    let directory = match path.parent() {
         Some(parent) if parent != Path::new("") => parent,
         _ => Path::new("."),
     };
     if name.ends_with(".manifest") {
-        return from_manifest(folder, name);
+        return from_manifest(directory, name);
     }
     let names = vec![name.to_owned()];
     Ok(AofFiles {
-        disk: key_store().disk(Folder::new(folder)),
-        folder: folder.to_owned(),
+        disk: key_store().disk(Folder::new(directory)),
+        directory: directory.to_owned(),
         names,
         is_complete: !name.ends_with(".incr.aof"),
     })
 }
 
-fn from_manifest(folder: &Path, name: &str) -> anyhow::Result<AofFiles> {
-    let path = folder.join(name);
+fn from_manifest(directory: &Path, name: &str) -> anyhow::Result<AofFiles> {
+    let path = directory.join(name);
     let bytes = std::fs::read(&path).with_context(|| format!("cannot read {}", path.display()))?;
     let manifest = Manifest::parse(&bytes).with_context(|| path.display().to_string())?;
     let names = manifest.parts().map(|part| part.name.clone()).collect();
     Ok(AofFiles {
-        disk: key_store().disk(Folder::new(folder)),
-        folder: folder.to_owned(),
+        disk: key_store().disk(Folder::new(directory)),
+        directory: directory.to_owned(),
         names,
         is_complete: true,
     })

@@ -88,7 +88,7 @@ pub struct Options {
     #[arg(long)]
     skip_users: bool,
     /// Directory for the source's snapshots and the state of the migration
-    #[arg(long, value_name = "FOLDER")]
+    #[arg(long, value_name = "DIRECTORY")]
     scratch: Option<PathBuf>,
     #[command(flatten)]
     keys: KeyFileOption,
@@ -147,8 +147,8 @@ pub fn run(options: &Options) -> anyhow::Result<()> {
     };
     let mut scratch = match scratch.map_err(anyhow::Error::downcast) {
         Ok(scratch) => scratch,
-        Err(Ok(AlreadyRunning(folder))) if options.cutover => {
-            return state::request_cutover(&folder, &options.cutover_options);
+        Err(Ok(AlreadyRunning(directory))) if options.cutover => {
+            return state::request_cutover(&directory, &options.cutover_options);
         }
         Err(Ok(_)) => bail!("this migration is already running: add --cutover to finish it"),
         Err(Err(error)) => return Err(error),

@@ -184,11 +184,11 @@ impl Migration<'_> {
 
     /// Like [`Migration::remove_checkpoint`], but leaves a record of the cutover.
     pub(super) fn mark_complete(&self) -> anyhow::Result<()> {
-        let folder = self.scratch.path();
-        fs::rename(folder.join(CHECKPOINT), folder.join(COMPLETE))?;
+        let directory = self.scratch.path();
+        fs::rename(directory.join(CHECKPOINT), directory.join(COMPLETE))?;
         // It has the users' password hashes.
-        let _missing = fs::remove_file(folder.join(CATALOG));
-        Ok(File::open(folder)?.sync_all()?)
+        let _missing = fs::remove_file(directory.join(CATALOG));
+        Ok(File::open(directory)?.sync_all()?)
     }
 
     fn save_file(&self, name: &str, content: &impl Serialize) -> anyhow::Result<()> {
@@ -222,15 +222,15 @@ pub(super) enum Message {
 
 /// The directory's path may be too long for a socket address.
 fn with_socket_path<T>(
-    folder: &Path,
+    directory: &Path,
     open: impl FnOnce(&str) -> std::io::Result<T>,
 ) -> std::io::Result<T> {
-    let handle = File::open(folder)?;
+    let handle = File::open(directory)?;
     open(&format!("/proc/self/fd/{}/socket", handle.as_raw_fd()))
 }
 
-pub(super) fn listen(folder: &Path) -> std::io::Result<UnixListener> {
-    let listener = with_socket_path(folder, |path| {
+pub(super) fn listen(directory: &Path) -> std::io::Result<UnixListener> {
+    let listener = with_socket_path(directory, |path| {
         let _missing = fs::remove_file(path);
         UnixListener::bind(path)
     })?;
@@ -259,10 +259,10 @@ impl Requester {
     }
 }
 
-/// Asks the migration that runs in `folder` to cut over, and prints its messages.
-pub(super) fn request_cutover(folder: &Path, options: &CutoverOptions) -> anyhow::Result<()> {
+/// Asks the migration that runs in `directory` to cut over, and prints its messages.
+pub(super) fn request_cutover(directory: &Path, options: &CutoverOptions) -> anyhow::Result<()> {
     const ENDED: &str = "the running migration has ended: see its output";
-    let mut stream = with_socket_path(folder, |path| UnixStream::connect(path))
+    let mut stream = with_socket_path(directory, |path| UnixStream::connect(path))
         .context("cannot reach the running migration")?;
     writeln!(stream, "{}", serde_json::json!(options))?;
     stream.set_read_timeout(Some(Duration::from_millis(100)))?;

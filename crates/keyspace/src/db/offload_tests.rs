@@ -14,8 +14,8 @@ use slotward_types::slot_of;
 use super::tests::Fixture;
 use super::*;
 use crate::{
-    DbSet, EntryRef, LargeEntry, OffloadedEntries, OffloadedEntry, Room, SampledKey, SnapshotSink,
-    Str, Tiering, ValueRef, WalkCursor, WalkStep,
+    DbSet, EntryRef, FreeMemory, LargeEntry, OffloadedEntries, OffloadedEntry, SampledKey,
+    SnapshotSink, Str, Tiering, ValueRef, WalkCursor, WalkStep,
 };
 
 const DB: DbIndex = DbIndex(0);
@@ -45,8 +45,8 @@ impl Tiering for MockTiering {
         unreachable!("only strings are offloaded")
     }
 
-    fn room(&self) -> Room {
-        Room::Tight
+    fn free_memory(&self) -> FreeMemory {
+        FreeMemory::Tight
     }
 
     fn should_promote(&self, _: &SampledKey<'_>) -> bool {

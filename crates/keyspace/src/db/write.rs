@@ -15,7 +15,7 @@ use super::{Db, EntryPtr, ExpiryPolicy, MutBorrow, SetExpiry};
 use crate::collections::{Array, Expiring, Hash, List, Set, SortedSet, Stream, VectorSet};
 use crate::counters::DbCounter;
 use crate::entry::{
-    Collection, Entry, EntryView, Foreign, Loan, Payload, SHARED_BYTES_MIN, can_share,
+    Collection, Entry, EntryView, Foreign, Payload, SHARED_BYTES_MIN, SnapshotRef, can_share,
     collection_at, collection_ref,
 };
 use crate::hash::Key;
@@ -513,12 +513,12 @@ impl<'a> Db<'a> {
         Ok(EntryPtr::of(&occupied))
     }
 
-    /// Prepares for changing the key's value in place. Returns the loan to wait for, if the change
+    /// Prepares for changing the key's value in place. Returns the snapshot reference to wait for, if the change
     /// would otherwise copy the value for a snapshot.
-    pub fn loan_of(&mut self, key: &Key<'_>) -> Option<Loan> {
+    pub fn snapshot_ref_of(&mut self, key: &Key<'_>) -> Option<SnapshotRef> {
         self.end_borrow();
         self.stored_entry(key).filter(|entry| snapshot::is_large(*entry))?;
-        self.entry_for_write(key)?.view().loan()
+        self.entry_for_write(key)?.view().reference()
     }
 
     /// Tells the [`Observer`](crate::Observer) that a value is about to move to another key.

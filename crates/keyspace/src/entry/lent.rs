@@ -47,13 +47,13 @@ impl std::fmt::Debug for LentValue {
 
 /// A value that a writer would have to copy, because a snapshot has not encoded it yet.
 #[derive(Debug)]
-pub struct Loan {
+pub struct SnapshotRef {
     lent: Weak<Lent>,
     /// The size of that copy.
     pub copy_bytes: usize,
 }
 
-impl Loan {
+impl SnapshotRef {
     /// Whether there is still reason to wait.
     pub fn is_outstanding(&self) -> bool {
         self.lent.strong_count() > 1
@@ -135,11 +135,11 @@ impl<'a> EntryView<'a> {
         self.lent().is_some_and(|lent| Arc::strong_count(lent) > 1)
     }
 
-    /// The loan that a writer could wait for, if any.
-    pub(crate) fn loan(self) -> Option<Loan> {
+    /// The snapshot reference that a writer could wait for, if any.
+    pub(crate) fn reference(self) -> Option<SnapshotRef> {
         let lent = self.lent().filter(|lent| !lent.is_overdue.load(Ordering::Relaxed))?;
         self.is_borrowed()
-            .then(|| Loan { lent: Arc::downgrade(lent), copy_bytes: lent.copy_bytes() })
+            .then(|| SnapshotRef { lent: Arc::downgrade(lent), copy_bytes: lent.copy_bytes() })
     }
 }
 

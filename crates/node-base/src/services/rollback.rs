@@ -61,13 +61,13 @@ pub struct Rollbacks {
 }
 
 /// The rollback directory.
-pub fn folder(settings: &Settings) -> PathBuf {
+pub fn directory(settings: &Settings) -> PathBuf {
     Path::new(&settings.dir).join("rollback")
 }
 
 /// The files, oldest first.
 pub fn list(settings: &Settings) -> io::Result<Vec<RollbackFile>> {
-    let entries = match std::fs::read_dir(folder(settings)) {
+    let entries = match std::fs::read_dir(directory(settings)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         entries => entries?,
     };
@@ -86,7 +86,7 @@ pub fn list(settings: &Settings) -> io::Result<Vec<RollbackFile>> {
 }
 
 fn marker_path(settings: &Settings, name: &str) -> PathBuf {
-    folder(settings).join(format!("{name}{REPLAYED_SUFFIX}"))
+    directory(settings).join(format!("{name}{REPLAYED_SUFFIX}"))
 }
 
 fn replay_time(marker: &Path) -> Option<UnixMillis> {
@@ -113,7 +113,7 @@ fn remove(settings: &Settings, name: &str) -> io::Result<()> {
 fn path_of(settings: &Settings, name: &str) -> io::Result<PathBuf> {
     let file = list(settings)?.into_iter().find(|file| file.name == name);
     let file = file.ok_or_else(|| io::Error::other("no such rollback file"))?;
-    Ok(folder(settings).join(file.name))
+    Ok(directory(settings).join(file.name))
 }
 
 /// Reads a chunk of a file at `offset`; empty at EOF.

@@ -295,7 +295,7 @@ impl<'w> Applier<'w> {
             }
             prefetched -= 1;
             if worker.node.keyspace.has_snapshots() {
-                self.wait_for_loans(batch, unit).await;
+                self.wait_for_snapshot_refs(batch, unit).await;
             }
             let Some(_values) = read_ahead(worker, once(batch.calls(unit)), self.on_hang).await
             else {
@@ -334,17 +334,19 @@ impl<'w> Applier<'w> {
     }
 
     /// Waits until a unit need not copy large values for a snapshot.
-    async fn wait_for_loans(&self, batch: &UnitBatch, unit: usize) {
+    async fn wait_for_snapshot_refs(&self, batch: &UnitBatch, unit: usize) {
         let node = &self.worker.node;
         for command in batch.commands(unit) {
-            let loan = node.keyspace.try_lock(command.first_key.slot).and_then(|guard| {
+            let reference = node.keyspace.try_lock(command.first_key.slot).and_then(|guard| {
                 let call = (command.id, command.db, command.argv);
                 snapshot_refs::find(node, &mut Locked::from(guard), call, Some(command.first_key))
             });
-            if let Some(loan) = loan {
+            if let Some(reference) = reference {
                 // The caller's barrier guard would delay a pending action.
-                Box::pin(snapshot_refs::wait(node, loan, || node.barrier.has_pending_action()))
-                    .await;
+                Box::pin(snapshot_refs::wait(node, reference, || {
+                    node.barrier.has_pending_action()
+                }))
+                .await;
             }
         }
     }

@@ -4,7 +4,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use slotward_commands::Effects;
-use slotward_keyspace::Loan;
+use slotward_keyspace::SnapshotRef;
 use slotward_node_base::platform::clock::Ticks;
 use slotward_resp::Reply;
 use slotward_types::Slot;
@@ -68,11 +68,11 @@ pub enum Wait {
     /// The command might delay a pending barrier action.
     Barrier,
     /// The command would have to copy a large value that a snapshot still needs.
-    Snapshot(Loan),
+    Snapshot(SnapshotRef),
     /// The command needs offloaded values.
     Load,
     /// The command would allocate while offloading is behind.
-    Room,
+    FreeMemory,
     /// The command's handler needs additional slots.
     MoreSlots,
     /// A precondition of a script.

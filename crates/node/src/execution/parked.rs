@@ -123,13 +123,13 @@ pub(crate) async fn wait(
             batch.worker.node.barrier.wait_for_release().await;
             batch.refresh_admission().map(|()| false)
         }
-        Wait::Snapshot(loan) => {
+        Wait::Snapshot(reference) => {
             batch.flush(stream).await?;
-            snapshot_refs::wait(&batch.worker.node, loan, || false).await;
+            snapshot_refs::wait(&batch.worker.node, reference, || false).await;
             batch.refresh_admission().map(|()| false)
         }
         Wait::Load => batch.wait_for_values(stream, buffer, index).await,
-        Wait::Room => batch.wait_for_room(stream).await.map(|()| false),
+        Wait::FreeMemory => batch.wait_for_memory(stream).await.map(|()| false),
         Wait::Exec => {
             if batch.worker.node.pause.data_mode() != Paused::Nothing {
                 deliver_pending(batch.worker);

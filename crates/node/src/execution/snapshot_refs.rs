@@ -6,7 +6,7 @@
 use std::time::{Duration, Instant};
 
 use slotward_commands::CommandId;
-use slotward_keyspace::{Db, DbIndex, ExpiryPolicy, Key, Loan, Locked};
+use slotward_keyspace::{Db, DbIndex, ExpiryPolicy, Key, Locked, SnapshotRef};
 use slotward_node_base::platform::clock;
 use slotward_resp::Args;
 
@@ -22,20 +22,20 @@ const WAIT_MAX: Duration = Duration::from_secs(10);
 const STALL_MAX: Duration = Duration::from_secs(1);
 const WAIT_STEP: Duration = Duration::from_millis(1);
 
-/// The loan that a writer of this key should wait for, if any.
-fn loan_of_key(
+/// The snapshot reference that a writer of this key should wait for, if any.
+fn snapshot_ref_of_key(
     node: &Node,
     locked: &mut Locked<'static>,
     db: DbIndex,
     key: &Key<'_>,
-) -> Option<Loan> {
+) -> Option<SnapshotRef> {
     let live = node.live.load();
     let now = clock::unix_now();
     let mut db = Db::new(node.keyspace, locked, db, now, ExpiryPolicy::Ignore, &live.data.limits);
-    let loan = db.holds(key.slot).then(|| db.loan_of(key))??;
-    let is_costly =
-        loan.copy_bytes > COPY_BYTES_MAX || loan.copy_bytes > 0 && node.snapshots_hold_too_much();
-    is_costly.then_some(loan)
+    let reference = db.holds(key.slot).then(|| db.snapshot_ref_of(key))??;
+    let is_costly = reference.copy_bytes > COPY_BYTES_MAX
+        || reference.copy_bytes > 0 && node.snapshots_hold_too_much();
+    is_costly.then_some(reference)
 }
 
 /// The keys whose values a command may edit.
@@ -54,32 +54,32 @@ fn edited_keys<'a>(node: &Node, id: CommandId, argv: Args<'a>) -> Vec<Key<'a>> {
     keys.map(|key| node.keyspace.key(key)).collect()
 }
 
-/// The loan that a command should wait for, if any. `only_key` spares a search for its keys.
+/// The snapshot reference that a command should wait for, if any. `only_key` spares a search for its keys.
 #[cold]
 pub(super) fn find(
     node: &Node,
     locked: &mut Locked<'static>,
     (id, db, argv): (CommandId, DbIndex, Args<'_>),
     only_key: Option<Key<'_>>,
-) -> Option<Loan> {
+) -> Option<SnapshotRef> {
     match only_key {
         Some(_) if !node.commands.info(id).edits_values => None,
-        Some(key) => loan_of_key(node, locked, db, &key),
-        None => {
-            edited_keys(node, id, argv).iter().find_map(|key| loan_of_key(node, locked, db, key))
-        }
+        Some(key) => snapshot_ref_of_key(node, locked, db, &key),
+        None => edited_keys(node, id, argv)
+            .iter()
+            .find_map(|key| snapshot_ref_of_key(node, locked, db, key)),
     }
 }
 
 /// Waits until the value is returned, or lets writers copy it. `must_stop` ends the wait early.
-pub(super) async fn wait(node: &Node, loan: Loan, must_stop: impl Fn() -> bool) {
+pub(super) async fn wait(node: &Node, reference: SnapshotRef, must_stop: impl Fn() -> bool) {
     let (started_at, _waiter) = (Instant::now(), node.persistence.pressure.add_waiter());
-    while loan.is_outstanding() {
+    while reference.is_outstanding() {
         if must_stop()
             || started_at.elapsed() > WAIT_MAX
             || node.persistence.pressure.idle_time() > STALL_MAX
         {
-            loan.give_up();
+            reference.give_up();
             break;
         }
         tokio::time::sleep(WAIT_STEP).await;
@@ -87,7 +87,7 @@ pub(super) async fn wait(node: &Node, loan: Loan, must_stop: impl Fn() -> bool) 
     record_wait(node, started_at);
 }
 
-/// Waits for the loans of commands whose slots are not locked yet.
+/// Waits for the snapshot references of commands whose slots are not locked yet.
 pub(super) async fn wait_for_all<'a>(
     worker: &Worker,
     mut db: DbIndex,
@@ -100,13 +100,13 @@ pub(super) async fn wait_for_all<'a>(
     });
     for (db, key) in keys {
         // A locked slot is skipped: its holder may be a script that the caller must report as busy.
-        let loan = {
+        let reference = {
             let _barrier_guard = worker.participant.enter();
             let guard = node.keyspace.try_lock(key.slot);
-            guard.and_then(|guard| loan_of_key(node, &mut Locked::from(guard), db, &key))
+            guard.and_then(|guard| snapshot_ref_of_key(node, &mut Locked::from(guard), db, &key))
         };
-        if let Some(loan) = loan {
-            wait(node, loan, || false).await;
+        if let Some(reference) = reference {
+            wait(node, reference, || false).await;
         }
     }
 }

@@ -48,7 +48,7 @@ const REPLY_POOL_MAX: usize = 64;
 /// worker's pipeline on the slot, and cost about as much as sleeping and waking up.
 const LOCK_ATTEMPTS: usize = 5;
 /// Running commands may overtake a parked one for this long. Then the lock is handed to it.
-const PATIENCE: Duration = Duration::from_millis(1);
+const OVERTAKING_TIME_MAX: Duration = Duration::from_millis(1);
 
 /// Work that is sent to a worker from outside.
 pub enum Job {
@@ -273,7 +273,7 @@ impl Worker {
         let guards = std::future::poll_fn(|context| {
             let barrier_guard = self.participant.enter();
             let guard = if place.is_first() {
-                wait.set_patient(started_at.elapsed() < PATIENCE);
+                wait.set_patient(started_at.elapsed() < OVERTAKING_TIME_MAX);
                 std::task::ready!(Pin::new(&mut wait).poll(context))
             } else if is_woken && let Some(guard) = try_lock() {
                 guard

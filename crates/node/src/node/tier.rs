@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use slotward_keyspace::{
-    DbIndex, EncodingLimits, Kind, Room, SampledKey, Tiering, Value, ValueRef,
+    DbIndex, EncodingLimits, FreeMemory, Kind, SampledKey, Tiering, Value, ValueRef,
 };
 use slotward_node_base::services::tier::{Tier, TierStatus, score};
 use slotward_rdb::ReadLimits;
@@ -114,18 +114,18 @@ impl Tiering for NodeTiering {
             .expect("an authentic record holds what this process has encoded")
     }
 
-    fn room(&self) -> Room {
+    fn free_memory(&self) -> FreeMemory {
         let maxmemory = self.node.live.load().maxmemory;
         let used = self.node.memory_counted();
         if maxmemory == 0 || used < percent_of(maxmemory, AMPLE_PERCENT) {
-            Room::Ample
+            FreeMemory::Ample
         } else if self.tier.status() != TierStatus::Working {
-            Room::None
+            FreeMemory::None
         } else if used < percent_of(maxmemory, TIGHT_PERCENT) {
-            Room::Tight
+            FreeMemory::Tight
         } else {
             self.tier.wakeup.notify();
-            Room::Soon
+            FreeMemory::Soon
         }
     }
 
@@ -135,10 +135,10 @@ impl Tiering for NodeTiering {
         if self.node.live.load().settings.tier_offload_all {
             return self.toggle.fetch_not(Ordering::Relaxed);
         }
-        match self.room() {
-            Room::Ample => true,
-            Room::Tight => score(key) <= self.tier.promotion_score.load(Ordering::Relaxed),
-            Room::Soon | Room::None => false,
+        match self.free_memory() {
+            FreeMemory::Ample => true,
+            FreeMemory::Tight => score(key) <= self.tier.promotion_score.load(Ordering::Relaxed),
+            FreeMemory::Soon | FreeMemory::None => false,
         }
     }
 }

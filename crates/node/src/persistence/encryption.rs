@@ -85,7 +85,7 @@ fn files(settings: &Settings, sentinel_files: SentinelFiles) -> io::Result<Vec<P
         files.extend(files_in(&directory, |name| is_aof_part(settings, name))?);
     }
     let rollbacks = rollback::list(settings)?;
-    files.extend(rollbacks.iter().map(|file| rollback::folder(settings).join(&file.name)));
+    files.extend(rollbacks.iter().map(|file| rollback::directory(settings).join(&file.name)));
     files.extend(segments::files(settings)?);
     files.extend(caches(settings));
     files.push(format!("slotward-keys-{port}").into());
@@ -105,7 +105,7 @@ fn leftovers(settings: &Settings) -> io::Result<Vec<PathBuf>> {
         is_snapshot || is_aof || name.ends_with(".rdb.unfinished")
     };
     let mut files = Vec::new();
-    for directory in [dir, &dir.join(&settings.appenddirname), &rollback::folder(settings)] {
+    for directory in [dir, &dir.join(&settings.appenddirname), &rollback::directory(settings)] {
         files.extend(files_in(directory, is_temporary)?);
     }
     let kept_aof = format!("temp-{}.replaced-", settings.appenddirname);

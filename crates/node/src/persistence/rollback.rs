@@ -180,7 +180,7 @@ fn prepare(node: &Node, reason: &str, label: &str) -> io::Result<Option<(Arc<dyn
     if files.iter().any(|file| file.name.ends_with(&suffix)) {
         return Ok(None);
     }
-    let path = rollback::folder(&settings);
+    let path = rollback::directory(&settings);
     std::fs::create_dir_all(&path)?;
     // The directory may be new. If a crash lost its name, it would lose the files in it too.
     Folder::new(&settings.dir).sync_dir()?;
@@ -191,7 +191,7 @@ fn prepare(node: &Node, reason: &str, label: &str) -> io::Result<Option<(Arc<dyn
 
 /// Removes temporary files left by a crash. Call this only at the start: saves run concurrently.
 pub(super) fn remove_temp_files(settings: &Settings) -> io::Result<()> {
-    let directory = Folder::new(rollback::folder(settings));
+    let directory = Folder::new(rollback::directory(settings));
     match super::snapshot::remove_temp_files(&directory, settings.port) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         removed => removed,

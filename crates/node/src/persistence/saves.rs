@@ -93,8 +93,9 @@ fn due_save_point(points: &[SavePoint], changes: u64, seconds: i64) -> Option<Sa
 
 /// The directory and name of the snapshot file, after resolving symbolic links.
 pub fn rdb_location(settings: &Settings) -> io::Result<(EncryptedDisk, String)> {
-    let (folder, name) = Folder::split_path(&Path::new(&settings.dir).join(&settings.dbfilename))?;
-    Ok((key_store().disk(folder), name))
+    let (directory, name) =
+        Folder::split_path(&Path::new(&settings.dir).join(&settings.dbfilename))?;
+    Ok((key_store().disk(directory), name))
 }
 
 /// Starts a save of the state at some instant during this call. Returns a receiver for the result.

@@ -128,7 +128,7 @@ impl ExecutionContext<'_> {
         let would_stall = self.conn.is_shared_link()
             && match wait {
                 Wait::Barrier | Wait::Snapshot(_) => self.conn.transaction.is_none(),
-                Wait::Load | Wait::Room => true,
+                Wait::Load | Wait::FreeMemory => true,
                 Wait::Pause(_) | Wait::Slot(_) | Wait::Exec => {
                     self.node.pause.client_mode() == Paused::Writes
                         || self.node.scripts.longest_running().is_some()

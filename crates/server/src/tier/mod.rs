@@ -63,7 +63,7 @@ fn write_info(node: &Node, out: &mut String) {
         ("offloaded_bytes", usage.offloaded_bytes),
         ("compacted_bytes", usage.compacted_bytes),
         ("load_waits", tier.load_waits.load(Ordering::Relaxed)),
-        ("write_waits", tier.room_waits.load(Ordering::Relaxed)),
+        ("write_waits", tier.memory_waits.load(Ordering::Relaxed)),
     ] {
         let _infallible = write!(out, "tier_{name}:{value}\r\n");
     }

@@ -189,24 +189,24 @@ fn replay(
     scratch: &Scratch,
     modules: &ModuleOptions,
 ) -> anyhow::Result<PathBuf> {
-    let folder = &scratch.work_folder()?;
+    let directory = &scratch.work_directory()?;
     let shard = plan.shards()[part.shard];
     let logs = plan.logs(part);
-    let log_folder = folder.join("appendonlydir");
-    fs::create_dir(&log_folder)?;
+    let log_directory = directory.join("appendonlydir");
+    fs::create_dir(&log_directory)?;
     let bytes = logs.iter().fold(shard.base.bytes, |sum, (log, _)| sum.saturating_add(log.bytes));
     let bar = progress_bar(format!("fetching shard {}", part.shard + 1), bytes);
     let create = |name| {
         scratch
             .store()
-            .create(&log_folder.join(name))
+            .create(&log_directory.join(name))
             .map(|file| BufWriter::with_capacity(BUFFER_BYTES, ScratchFile(file)))
     };
     let mut out = create(BASE_FILE)?;
     plan.archive.read(&shard.base, |source| Ok(io::copy(&mut bar.wrap_read(source), &mut out)?))?;
     out.flush()?;
     if logs.is_empty() {
-        return Ok(log_folder.join(BASE_FILE));
+        return Ok(log_directory.join(BASE_FILE));
     }
     let mut out = create(INCR_FILE)?;
     let mut select = Vec::new();
@@ -228,10 +228,10 @@ fn replay(
     }
     out.flush()?;
     fs::write(
-        log_folder.join("appendonly.aof.manifest"),
+        log_directory.join("appendonly.aof.manifest"),
         format!("file {BASE_FILE} seq 1 type b\nfile {INCR_FILE} seq 1 type i\n"),
     )?;
-    ScratchNode::start(folder, &scratch.store().keys(), modules)?.save()
+    ScratchNode::start(directory, &scratch.store().keys(), modules)?.save()
 }
 
 /// A file whose errors mention the scratch directory, so that they are not mistaken for store

@@ -108,7 +108,7 @@ impl Definitions {
             return Ok(());
         }
         let mut engine = ScratchNode::start(
-            &scratch.work_folder()?,
+            &scratch.work_directory()?,
             &scratch.store().keys(),
             &ModuleOptions::default(),
         )?;

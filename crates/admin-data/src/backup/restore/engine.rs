@@ -52,16 +52,16 @@ pub(super) struct ScratchNode {
 }
 
 impl ScratchNode {
-    /// Starts the node and waits until it has loaded the AOF in `folder`, if any.
+    /// Starts the node and waits until it has loaded the AOF in `directory`, if any.
     pub(super) fn start(
-        folder: &Path,
+        directory: &Path,
         keys: &KeySet,
         modules: &ModuleOptions,
     ) -> anyhow::Result<ScratchNode> {
         // The keys may exist only in memory, and must stay there.
         let mut key_file = File::from(memfd_create("slotward-keys", MemfdFlags::CLOEXEC)?);
         key_file.write_all(keys.to_text().as_bytes())?;
-        let output = File::create(folder.join("log"))?;
+        let output = File::create(directory.join("log"))?;
         // `SLOTWARD_*` variables are meant for this host's real nodes.
         let environment = std::env::vars_os()
             .filter(|(name, _)| !name.to_string_lossy().starts_with("SLOTWARD_"));
@@ -74,19 +74,19 @@ impl ScratchNode {
             .env_clear()
             .envs(environment)
             .env(crate::SCRATCH_NODE_VARIABLE, "1")
-            .current_dir(folder)
+            .current_dir(directory)
             .stdin(key_file)
             .stdout(output.try_clone()?)
             .stderr(output)
             .spawn();
         let mut process = Process(child.context("cannot start a node to load the backup")?);
         // The directory's path may be too long for a socket address.
-        let handle = File::open(folder)?;
+        let handle = File::open(directory)?;
         let socket = format!("/proc/self/fd/{}/socket", handle.as_raw_fd());
         loop {
             stop::check()?;
             if let Some(status) = process.0.try_wait()? {
-                let log = fs::read_to_string(folder.join("log")).unwrap_or_default();
+                let log = fs::read_to_string(directory.join("log")).unwrap_or_default();
                 let lines: Vec<&str> = log.lines().collect();
                 bail!(
                     "the backup cannot be loaded ({status}):\n{}",
@@ -100,7 +100,7 @@ impl ScratchNode {
                     Ok(_) => {
                         return Ok(ScratchNode {
                             client,
-                            snapshot: folder.join("dump.rdb"),
+                            snapshot: directory.join("dump.rdb"),
                             _process: process,
                         });
                     }

@@ -88,11 +88,12 @@ impl Scratch {
     }
 
     /// Creates an empty directory for a scratch node.
-    pub(crate) fn work_folder(&self) -> anyhow::Result<PathBuf> {
-        let folder = self.path.join("work");
-        let _missing = fs::remove_dir_all(&folder);
-        fs::create_dir(&folder).with_context(|| format!("cannot create {}", folder.display()))?;
-        Ok(folder)
+    pub(crate) fn work_directory(&self) -> anyhow::Result<PathBuf> {
+        let directory = self.path.join("work");
+        let _missing = fs::remove_dir_all(&directory);
+        fs::create_dir(&directory)
+            .with_context(|| format!("cannot create {}", directory.display()))?;
+        Ok(directory)
     }
 
     /// Whether this file was left by an earlier run, with a key that this one has, and should be

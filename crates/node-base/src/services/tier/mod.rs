@@ -3,7 +3,7 @@
 //! `tier` in the server offloads and compacts, and `execution::tier` in the node loads.
 
 mod file;
-mod lanes;
+mod permits;
 mod pins;
 mod ring;
 
@@ -21,10 +21,11 @@ use slotward_tier::{Geometry, Location, Prefetch, Store};
 use crate::platform::threads::Wakeup;
 use crate::services::disk_health::DiskHealth;
 use file::TierFile;
-use lanes::Lanes;
-pub use lanes::{Lane, LaneUser, Permit, total_loaded_bytes};
-pub use pins::PinnedKey;
+use permits::LoadPermits;
 use pins::Pins;
+
+pub use permits::{LoadClass, LoadKind, Permit, total_loaded_bytes};
+pub use pins::PinnedKey;
 
 /// The reply to a command that has given up on a read.
 pub const DISK_HUNG: &str = "MISCONF The value is offloaded, and the disk of tier-dir does not respond. See the server log.";
@@ -89,11 +90,11 @@ pub struct Tier {
     /// The keys whose values must stay in memory.
     pub pins: Pins,
     /// Limits concurrent reads.
-    pub lanes: Lanes,
+    pub permits: LoadPermits,
     /// Commands that have waited for values.
     pub load_waits: AtomicU64,
     /// Commands that have waited for free memory.
-    pub room_waits: AtomicU64,
+    pub memory_waits: AtomicU64,
 }
 
 /// The disk space that the tier may use.
@@ -130,10 +131,10 @@ impl Tier {
             eviction_floor_bytes: AtomicU64::new(0),
             is_read_hung: disk.is_read_hung.clone(),
             pins: Pins::default(),
-            lanes: Lanes::new(),
+            permits: LoadPermits::new(),
             is_exhausted: AtomicBool::new(false),
             load_waits: AtomicU64::new(0),
-            room_waits: AtomicU64::new(0),
+            memory_waits: AtomicU64::new(0),
         });
         file::start_threads(&tier, settings, disk).context("cannot start the tier's threads")?;
         Ok(tier)
@@ -182,7 +183,7 @@ impl Tier {
     /// Reads these records for a script, a stream or a node command. They stay in memory until the
     /// result is dropped.
     pub async fn prefetch(&self, locations: &[Location]) -> Vec<Prefetch> {
-        let _permit = self.lanes.enter(Lane::of(LaneUser::Other, locations)).await;
+        let _permit = self.permits.enter(LoadClass::of(LoadKind::Other, locations)).await;
         self.read(locations).await
     }
 

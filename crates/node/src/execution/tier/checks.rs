@@ -1,4 +1,4 @@
-//! Decides whether a client's command must wait for its values, or for room in memory.
+//! Decides whether a client's command must wait for its values, or for free memory.
 
 use slotward_commands::{CommandId, Flags, KeyShape};
 use slotward_keyspace::Locked;
@@ -8,7 +8,7 @@ use slotward_resp::Args;
 use slotward_tier::Location;
 
 use super::lookup::{Lookup, may_load};
-use super::waits::must_wait_for_room;
+use super::waits::must_wait_for_memory;
 use crate::execution::admission::OUT_OF_MEMORY;
 use crate::execution::call::{CommandInfo, Exec};
 use crate::execution::context::{ExecutionContext, Wait};
@@ -27,9 +27,9 @@ impl ExecutionContext<'_> {
     }
 
     fn check_offloading(&mut self, request: &Request<'_>) -> Result<(), Stop> {
-        let mut has_room = false;
+        let mut has_memory = false;
         if let Some(loads) = &mut self.conn.loads {
-            has_room = std::mem::take(&mut loads.has_room);
+            has_memory = std::mem::take(&mut loads.has_memory);
             // The command has found its values missing after it had waited for its slots.
             if !loads.wanted.is_empty() {
                 let locations = std::mem::take(&mut loads.wanted);
@@ -40,11 +40,11 @@ impl ExecutionContext<'_> {
             Exec::Script(invocation) => !invocation.read_only,
             _ => info.flags.contains(Flags::DENYOOM),
         };
-        if !has_room
+        if !has_memory
             && self.any_command(request.info, allocates)
-            && must_wait_for_room(self.node, self.admission.live.maxmemory)
+            && must_wait_for_memory(self.node, self.admission.live.maxmemory)
         {
-            return Err(Stop::Wait(Wait::Room));
+            return Err(Stop::Wait(Wait::FreeMemory));
         }
         Ok(())
     }
@@ -113,12 +113,12 @@ impl ExecutionContext<'_> {
         }
         let mut lookup = Lookup::new(self.node, &self.admission.live, locked, self.conn.db);
         transaction.commands().for_each(|(id, argv)| lookup.add_command(id, argv));
-        let needs_room = lookup.needs_room;
+        let needs_memory = lookup.needs_memory;
         let locations = lookup.finish();
         if locations.is_empty() && self.conn.loads.is_none() {
             return Ok(());
         }
-        self.claim(locations, needs_room)
+        self.claim(locations, needs_memory)
     }
 
     fn check_data_values(
@@ -160,20 +160,20 @@ impl ExecutionContext<'_> {
         limit
             .check(total_loaded_bytes(&locations))
             .map_err(|error| Stop::reject(Check::ValuesInMemory, error))?;
-        let needs_room = match &self.conn.loads {
-            Some(loads) if info.flags.contains(Flags::RUNS_QUEUE) => loads.needs_room,
+        let needs_memory = match &self.conn.loads {
+            Some(loads) if info.flags.contains(Flags::RUNS_QUEUE) => loads.needs_memory,
             _ => may_load(info),
         };
         // A script on its own may only read, so it is refused at its first write.
-        if needs_room && !matches!(info.exec, Exec::Script(_)) && self.cannot_load() {
+        if needs_memory && !matches!(info.exec, Exec::Script(_)) && self.cannot_load() {
             return Err(Stop::reject(Check::ValuesInMemory, OUT_OF_MEMORY));
         }
-        self.claim(locations, needs_room)
+        self.claim(locations, needs_memory)
     }
 
-    fn claim(&mut self, locations: Vec<Location>, needs_room: bool) -> Result<(), Stop> {
+    fn claim(&mut self, locations: Vec<Location>, needs_memory: bool) -> Result<(), Stop> {
         let loads = self.conn.loads.get_or_insert_default();
-        loads.needs_room = needs_room;
+        loads.needs_memory = needs_memory;
         if loads.claim(locations) { Ok(()) } else { Err(Stop::Wait(Wait::Load)) }
     }
 

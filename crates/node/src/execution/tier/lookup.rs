@@ -91,7 +91,7 @@ pub(super) struct Lookup<'a> {
     /// The size of their values, counting repeated ones again.
     pub(super) bytes: usize,
     /// Whether a command [may load](may_load) one of them.
-    pub(super) needs_room: bool,
+    pub(super) needs_memory: bool,
 }
 
 impl<'a> Lookup<'a> {
@@ -101,7 +101,7 @@ impl<'a> Lookup<'a> {
         locked: &'a mut Locked<'static>,
         db: DbIndex,
     ) -> Lookup<'a> {
-        Lookup { node, live, locked, db, locations: Vec::new(), bytes: 0, needs_room: false }
+        Lookup { node, live, locked, db, locations: Vec::new(), bytes: 0, needs_memory: false }
     }
 
     pub(super) fn add_key(&mut self, key: &Key<'_>) {
@@ -124,7 +124,7 @@ impl<'a> Lookup<'a> {
         for key in needed_keys(node, id, argv) {
             self.add_key(&node.keyspace.key(key));
         }
-        self.needs_room |= self.bytes > bytes_before && may_load(node.commands.info(id));
+        self.needs_memory |= self.bytes > bytes_before && may_load(node.commands.info(id));
     }
 
     /// The distinct records.

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use slotward_keyspace::{
-    Db, DbIndex, ExpiryPolicy, Key, Keyspace, Locked, Room, Sampler, SizeRange, Tiering,
+    Db, DbIndex, ExpiryPolicy, FreeMemory, Key, Keyspace, Locked, Sampler, SizeRange, Tiering,
 };
 use slotward_node_base::platform::clock;
 use slotward_tier::AppendError;
@@ -43,7 +43,7 @@ impl<'l> Spill<'l> {
 
     /// Whether further values belong in the tier.
     pub(crate) fn is_needed(&self) -> bool {
-        self.tiering.room() != Room::Ample
+        self.tiering.free_memory() != FreeMemory::Ample
     }
 
     /// Offloads a key, and waits for the disk if necessary. The caller holds no slot.
@@ -71,7 +71,8 @@ impl<'l> Spill<'l> {
 
     /// Offloads values that were loaded earlier, once the later keys need their memory.
     pub(crate) fn make_room_for_keys(&self, is_stopped: &dyn Fn() -> bool) {
-        let is_needed = || matches!(self.tiering.room(), Room::Soon | Room::None);
+        let is_needed =
+            || matches!(self.tiering.free_memory(), FreeMemory::Soon | FreeMemory::None);
         if !is_needed() || self.tiering.store().is_full() {
             return;
         }
@@ -93,7 +94,7 @@ impl<'l> Spill<'l> {
 fn is_wait(tiering: &dyn Tiering, outcome: Result<usize, AppendError>) -> bool {
     match outcome {
         Err(AppendError::Busy) => true,
-        Err(AppendError::Full) => tiering.room() == Room::Soon,
+        Err(AppendError::Full) => tiering.free_memory() == FreeMemory::Soon,
         Ok(_) | Err(AppendError::TooLarge) => false,
     }
 }

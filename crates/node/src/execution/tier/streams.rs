@@ -26,7 +26,7 @@ pub(crate) struct Prepared {
     _values: Vec<Prefetch>,
 }
 
-/// Waits for room in memory, and reads the values of the first of these units. The caller holds no
+/// Waits for free memory, and reads the values of the first of these units. The caller holds no
 /// slot. Cancel safe.
 pub(crate) async fn prepare_to_apply<'a>(
     worker: &Worker,

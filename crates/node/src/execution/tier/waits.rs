@@ -10,7 +10,7 @@ use slotward_commands::{CmdError, CommandLookup};
 use slotward_keyspace::{DbIndex, Locked, loaded_bytes};
 use slotward_node_base::platform::stream::Stream;
 use slotward_node_base::services::tier::{
-    CHECK_INTERVAL, DISK_HUNG, Lane, LaneUser, Permit, Tier, TierStatus, total_loaded_bytes,
+    CHECK_INTERVAL, DISK_HUNG, LoadClass, LoadKind, Permit, Tier, TierStatus, total_loaded_bytes,
 };
 use slotward_tier::{Location, Prefetch};
 
@@ -34,10 +34,10 @@ pub struct Loads {
     /// The records that the current command must wait for.
     pub(crate) wanted: Vec<Location>,
     /// Whether it may bring their values into memory.
-    pub(super) needs_room: bool,
-    /// Whether it has just found room in memory. Its own request does not count while it is parked, so
+    pub(super) needs_memory: bool,
+    /// Whether it has just found free memory. Its own request does not count while it is parked, so
     /// a second check could send it back at once, over and over.
-    pub(super) has_room: bool,
+    pub(super) has_memory: bool,
     /// How often it has waited for records.
     pub(super) rounds: u8,
     pub(crate) held: Held,
@@ -80,7 +80,7 @@ impl Held {
 
 /// Whether offloading has fallen behind, but will catch up.
 #[inline]
-pub(super) fn must_wait_for_room(node: &Node, maxmemory: u64) -> bool {
+pub(super) fn must_wait_for_memory(node: &Node, maxmemory: u64) -> bool {
     // A writer that offloads its own value needs room in the write buffers.
     let lacks_buffers = |tier: &Tier| {
         tier.is_exhausted.load(Ordering::Relaxed)
@@ -95,11 +95,11 @@ pub(super) fn must_wait_for_room(node: &Node, maxmemory: u64) -> bool {
 }
 
 impl Batch<'_> {
-    /// Serves `Wait::Room`.
-    pub(crate) async fn wait_for_room(&mut self, stream: &Stream) -> Result<(), CloseReason> {
+    /// Serves `Wait::FreeMemory`.
+    pub(crate) async fn wait_for_memory(&mut self, stream: &Stream) -> Result<(), CloseReason> {
         self.flush(stream).await?;
-        room(self).await;
-        self.conn.loads.get_or_insert_default().has_room = true;
+        until_memory_is_free(self).await;
+        self.conn.loads.get_or_insert_default().has_memory = true;
         self.refresh_admission()
     }
 
@@ -153,31 +153,33 @@ impl Batch<'_> {
 }
 
 /// This ends without the disk's help, because a tier that makes no progress counts as stalled.
-async fn room(batch: &Batch<'_>) {
+async fn until_memory_is_free(batch: &Batch<'_>) {
     let node = &batch.worker.node;
     let tier = node.tier().expect("only a tier makes commands wait");
-    tier.room_waits.fetch_add(1, Ordering::Relaxed);
-    while must_wait_for_room(node, node.live.load().maxmemory) && !batch.conn.client.is_killed() {
+    tier.memory_waits.fetch_add(1, Ordering::Relaxed);
+    while must_wait_for_memory(node, node.live.load().maxmemory) && !batch.conn.client.is_killed() {
         tier.wakeup.notify();
         tokio::time::sleep(RETRY_DELAY).await;
     }
 }
 
-/// Reads the wanted records. The permit comes before the check for room, and lasts until the command
+/// Reads the wanted records. The permit comes before the check for free memory, and lasts until the command
 /// has run, so only a few commands can count on the same free memory.
 async fn load(batch: &Batch<'_>, tier: &Tier, loads: &mut Loads) {
     let locations = std::mem::take(&mut loads.wanted);
-    let user = if loads.needs_room { LaneUser::Writer } else { LaneUser::Reader };
-    let lane = Lane::of(user, &locations);
-    if loads.held.permit.as_ref().is_none_or(|permit| permit.lane != lane) {
+    let kind = if loads.needs_memory { LoadKind::Writer } else { LoadKind::Reader };
+    let class = LoadClass::of(kind, &locations);
+    if loads.held.permit.as_ref().is_none_or(|permit| permit.class != class) {
         loads.held = Held::default();
-        loads.held.permit = Some(tier.lanes.enter(lane).await);
+        loads.held.permit = Some(tier.permits.enter(class).await);
     }
-    if loads.needs_room && must_wait_for_room(&batch.worker.node, batch.admission.live.maxmemory) {
-        room(batch).await;
+    if loads.needs_memory
+        && must_wait_for_memory(&batch.worker.node, batch.admission.live.maxmemory)
+    {
+        until_memory_is_free(batch).await;
     }
     loads.held.reads = tier.read(&locations).await;
-    loads.has_room = loads.needs_room;
+    loads.has_memory = loads.needs_memory;
     loads.rounds += 1;
 }
 
@@ -185,7 +187,7 @@ async fn load(batch: &Batch<'_>, tier: &Tier, loads: &mut Loads) {
 fn add_pipelined(batch: &Batch<'_>, buffer: &[u8], index: usize, loads: &mut Loads) {
     let later = &batch.scratch.group[index + 1..];
     let mut bytes = total_loaded_bytes(&loads.wanted);
-    let bytes_max = Lane::bytes_max(bytes);
+    let bytes_max = LoadClass::bytes_max(bytes);
     if later.is_empty() || bytes >= bytes_max {
         return;
     }
@@ -202,7 +204,7 @@ fn add_pipelined(batch: &Batch<'_>, buffer: &[u8], index: usize, loads: &mut Loa
             lookup.add_command(id, argv);
         }
     }
-    loads.needs_room |= lookup.needs_room;
+    loads.needs_memory |= lookup.needs_memory;
     loads.wanted.extend(lookup.finish().into_iter().take_while(|location| {
         bytes += loaded_bytes(location);
         bytes <= bytes_max

@@ -394,7 +394,7 @@ impl Loader<'_> {
 fn corruption(name: &str, file_bytes: u64, at: u64, cause: &dyn Display) -> anyhow::Error {
     anyhow!(
         "Bad file format reading the append only file {name}: {cause}, at offset {at}: make a backup of \
-         your AOF file, then use slotward check aof --fix <folder>, or set aof-load-corrupt-tail-max-size \
+         your AOF file, then use slotward check aof --fix <directory>, or set aof-load-corrupt-tail-max-size \
          to {} to discard the rest of the file",
         file_bytes.saturating_sub(at)
     )

@@ -31,7 +31,7 @@ use crate::execution::pipeline::{Completion, Origin, Ready, Request};
 use crate::node::Node;
 
 /// How long a worker waits for a module's lock before it serves other clients.
-const LOCK_PATIENCE: Duration = Duration::from_micros(200);
+const LOCK_WAIT_MAX: Duration = Duration::from_micros(200);
 const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(1);
 /// Each nested command has a stack of its own.
 const NESTING_MAX: usize = 64;
@@ -61,7 +61,7 @@ pub(crate) async fn run_parked(
         unreachable!("Wait::Module requires a module's command")
     };
     // A slow command, or the saving of a large value, must not stall this worker too.
-    while !command.module.is_free_within(LOCK_PATIENCE) {
+    while !command.module.is_free_within(LOCK_WAIT_MAX) {
         tokio::time::sleep(LOCK_RETRY_INTERVAL).await;
     }
     let exclusive = needs_exclusive(node, !slots.is_empty());

@@ -15,22 +15,22 @@ use super::{Store, StoredObject, Upload};
 pub const UNFINISHED_SUFFIX: &str = ".unfinished";
 
 /// A directory with one subdirectory per backup.
-pub(super) struct FolderStore(PathBuf);
+pub(super) struct DirectoryStore(PathBuf);
 
-impl FolderStore {
+impl DirectoryStore {
     /// The store at this path, which need not exist yet.
-    pub(super) fn new(path: &str) -> FolderStore {
-        FolderStore(PathBuf::from(path))
+    pub(super) fn new(path: &str) -> DirectoryStore {
+        DirectoryStore(PathBuf::from(path))
     }
 }
 
-struct FolderUpload {
+struct DirectoryUpload {
     file: Replacement,
     name: String,
     unfinished: PathBuf,
 }
 
-impl Write for FolderUpload {
+impl Write for DirectoryUpload {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.file.write(bytes)
     }
@@ -40,7 +40,7 @@ impl Write for FolderUpload {
     }
 }
 
-impl Upload for FolderUpload {
+impl Upload for DirectoryUpload {
     fn make_private(&self) {
         slotward_system::make_private(&self.unfinished);
     }
@@ -51,12 +51,12 @@ impl Upload for FolderUpload {
 }
 
 /// Durably creates a directory and its parents.
-fn make_folder(path: &Path) -> io::Result<()> {
+fn make_directory(path: &Path) -> io::Result<()> {
     if path.is_dir() || path == Path::new("") {
         return Ok(());
     }
     let parent = path.parent().unwrap_or(Path::new(""));
-    make_folder(parent)?;
+    make_directory(parent)?;
     match fs::create_dir(path) {
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
         _ => {}
@@ -64,33 +64,33 @@ fn make_folder(path: &Path) -> io::Result<()> {
     sync_folder(parent)
 }
 
-impl Store for FolderStore {
+impl Store for DirectoryStore {
     fn create(&self, name: &str, _bytes_expected: u64) -> anyhow::Result<Box<dyn Upload>> {
         let path = self.0.join(name);
         let context = || format!("cannot write {}", path.display());
-        let folder = path.parent().expect("the path is inside the store");
-        make_folder(folder).with_context(context)?;
+        let directory = path.parent().expect("the path is inside the store");
+        make_directory(directory).with_context(context)?;
         let name =
             path.file_name().and_then(|name| name.to_str()).with_context(context)?.to_owned();
-        let disk: Arc<dyn Disk> = Arc::new(Folder::new(folder));
+        let disk: Arc<dyn Disk> = Arc::new(Folder::new(directory));
         let file = Replacement::begin(disk, &format!("{name}{UNFINISHED_SUFFIX}"))
             .with_context(context)?;
-        Ok(Box::new(FolderUpload {
+        Ok(Box::new(DirectoryUpload {
             file,
-            unfinished: folder.join(format!("{name}{UNFINISHED_SUFFIX}")),
+            unfinished: directory.join(format!("{name}{UNFINISHED_SUFFIX}")),
             name,
         }))
     }
 
     fn create_new(&self, name: &str, content: &[u8]) -> anyhow::Result<bool> {
         let path = self.0.join(name);
-        let folder = path.parent().expect("the path is inside the store");
+        let directory = path.parent().expect("the path is inside the store");
         let create = || {
-            make_folder(folder)?;
+            make_directory(directory)?;
             let mut file = File::create_new(&path)?;
             let written = file.write_all(content).and_then(|()| file.sync_all());
             written.inspect_err(|_| drop(fs::remove_file(&path)))?;
-            sync_folder(folder)
+            sync_folder(directory)
         };
         match create() {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(false),
@@ -116,8 +116,8 @@ impl Store for FolderStore {
     fn list(&self, prefix: &str) -> anyhow::Result<Vec<StoredObject>> {
         let mut found = Vec::new();
         let mut folders = vec![String::new()];
-        while let Some(folder) = folders.pop() {
-            let path = self.0.join(&folder);
+        while let Some(directory) = folders.pop() {
+            let path = self.0.join(&directory);
             let entries = match fs::read_dir(&path) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
                 entries => entries.with_context(|| format!("cannot read {}", path.display()))?,
@@ -125,7 +125,7 @@ impl Store for FolderStore {
             for entry in entries {
                 let entry = entry?;
                 let Ok(name) = entry.file_name().into_string() else { continue };
-                let name = format!("{folder}{name}");
+                let name = format!("{directory}{name}");
                 let metadata = match entry.metadata() {
                     // A running backup has renamed it.
                     Err(error) if error.kind() == io::ErrorKind::NotFound => continue,

@@ -20,37 +20,37 @@ const SIZE_CLASSES: [SizeClass; 4] = [
     SizeClass { bytes_max: usize::MAX, permits: 1 },
 ];
 
-/// Each has its own lanes, because each waits for something else while it has a permit.
+/// Each has its own permits, because each waits for something else while it has a permit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum LaneUser {
+pub enum LoadKind {
     /// A parked command, which waits for its slots.
     Reader,
-    /// A parked command that also waits for room in memory.
+    /// A parked command that also waits for free memory.
     Writer,
     /// A task that waits only for the disk. It may hold the slots that the others wait for.
     Other,
 }
 
-const USERS: usize = LaneUser::Other as usize + 1;
+const KINDS: usize = LoadKind::Other as usize + 1;
 
 /// The memory that the values of these records will take.
 pub fn total_loaded_bytes(locations: &[Location]) -> usize {
     locations.iter().map(loaded_bytes).sum()
 }
 
-/// A user and a size class.
+/// A kind and a size class.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Lane {
-    user: LaneUser,
-    class: usize,
+pub struct LoadClass {
+    kind: LoadKind,
+    size: usize,
 }
 
-impl Lane {
-    /// The lane for reading these records.
-    pub fn of(user: LaneUser, locations: &[Location]) -> Lane {
+impl LoadClass {
+    /// The class for reading these records.
+    pub fn of(kind: LoadKind, locations: &[Location]) -> LoadClass {
         let bytes = total_loaded_bytes(locations);
         let class = SIZE_CLASSES.iter().position(|class| bytes <= class.bytes_max);
-        Lane { user, class: class.expect("the last class has no limit") }
+        LoadClass { kind, size: class.expect("the last class has no limit") }
     }
 
     /// The size up to which a load of `bytes` may grow within its class. 0 in the unlimited one.
@@ -60,25 +60,25 @@ impl Lane {
     }
 }
 
-/// A place in a lane.
+/// Lets one command load its values.
 pub struct Permit {
-    /// The lane that it is for.
-    pub lane: Lane,
+    /// The class that it is for.
+    pub class: LoadClass,
     _permit: OwnedSemaphorePermit,
 }
 
-/// The lanes of a node.
-pub struct Lanes([[Arc<Semaphore>; SIZE_CLASSES.len()]; USERS]);
+/// The permits of a node.
+pub struct LoadPermits([[Arc<Semaphore>; SIZE_CLASSES.len()]; KINDS]);
 
-impl Lanes {
-    pub(super) fn new() -> Lanes {
-        let of_user = |_| SIZE_CLASSES.map(|class| Arc::new(Semaphore::new(class.permits)));
-        Lanes(std::array::from_fn(of_user))
+impl LoadPermits {
+    pub(super) fn new() -> LoadPermits {
+        let of_kind = |_| SIZE_CLASSES.map(|class| Arc::new(Semaphore::new(class.permits)));
+        LoadPermits(std::array::from_fn(of_kind))
     }
 
-    /// Waits for a place. The caller must have no other among the lanes of parked commands.
-    pub async fn enter(&self, lane: Lane) -> Permit {
-        let semaphore = self.0[lane.user as usize][lane.class].clone();
-        Permit { lane, _permit: semaphore.acquire_owned().await.expect("it is never closed") }
+    /// Waits for a permit. The caller must hold none of a parked command.
+    pub async fn enter(&self, class: LoadClass) -> Permit {
+        let semaphore = self.0[class.kind as usize][class.size].clone();
+        Permit { class, _permit: semaphore.acquire_owned().await.expect("it is never closed") }
     }
 }
