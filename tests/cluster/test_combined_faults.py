@@ -188,7 +188,7 @@ def take_over(replica):
     ("kill", ["--appendonly", "yes", "--appendfsync", "always"], "tail"),
     ("kill", ["--save", "3600 1"], "diverged"),
 ])
-def test_what_a_forced_promotion_loses_is_kept_in_a_rollback_file(start, fault, options, reason):
+def test_a_forced_promotion_keeps_lost_writes_in_a_rollback_file(start, fault, options, reason):
     group = start(*options, plain=1, sentinels=1)
     master, replica = lose_a_tail(group)
     if reason == "diverged":

@@ -78,7 +78,7 @@ def test_a_client_that_reads_late_gets_every_reply_in_order(node: Process) -> No
         assert [connection.read(), connection.read()] == [b"x" * 4000, number]
 
 
-def test_what_is_sent_during_a_wait_is_served_after_it(node: Process) -> None:
+def test_commands_sent_during_a_wait_are_served_after_it(node: Process) -> None:
     connection = Connection(node.port)
     connection.send(encode(["BLPOP", "list", 0]))
     eventually(lambda: node.info("clients")["blocked_clients"], "it to wait")

@@ -159,7 +159,7 @@ def test_markup_in_names_and_values_is_text(console, chromium):
 
 @pytest.mark.parametrize(("look", "views"), [({}, VIEWS), ({"scheme": "dark"}, SOME), ({"width": 390}, SOME)],
                          ids=["light", "dark", "narrow"])
-def test_nobody_is_shut_out(console, chromium, look, views):
+def test_every_view_is_accessible(console, chromium, look, views):
     with chromium.page(**look) as page:
         for view in views:
             show(page, console, view)

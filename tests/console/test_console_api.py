@@ -161,7 +161,7 @@ def test_every_type_is_shown(page, writer):
     assert show({"base64": base64.b64encode(b"t:\xff").decode()})["value"] == {"base64": "/w=="}
 
 
-def test_what_a_command_would_do_is_told_first(page, writer):
+def test_a_command_is_described_before_it_runs(page, writer):
     writer.run("MSET", "{e}1", "x", "{e}2", "x")
     told = page.post("explain", {"arguments": ["DEL", "{e}1", "{e}2", "{e}3"]})
     assert told["writes"] and told["keys"] == ["{e}1", "{e}2", "{e}3"]

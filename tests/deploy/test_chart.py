@@ -45,7 +45,7 @@ SETTINGS = {
 
 @needs_helm
 @pytest.mark.parametrize("name", SETTINGS)
-def test_what_is_rendered_is_valid(name):
+def test_rendered_manifests_are_valid(name):
     validate = pytest.importorskip("kubernetes_validate", reason="make test-tools installs it")
     status, out = helm("lint", "--strict", CHART, values=merged(SECRET, SETTINGS[name]))
     assert status == 0, out

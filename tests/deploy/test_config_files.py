@@ -83,7 +83,7 @@ def test_a_file_of_users_has_comments(tmp_path, launch):
     assert server.call("SET", "shop:1", 1, username="shop", password="geheim")
 
 
-def test_what_cannot_work_is_refused_at_the_start(tmp_path):
+def test_an_unusable_configuration_is_refused_at_startup(tmp_path):
     missing = tmp_path / "tell"
     file = tmp_path / "sentinel.conf"
     lines = [f"port {free_port()}", f"dir {tmp_path}", "sentinel monitor m 127.0.0.1 1 1",

@@ -323,7 +323,7 @@ def test_config_rewrite_copies_nothing_out_of_an_included_file(start, folder):
 
 
 @pytest.mark.parametrize("appendonly", ["yes", "no"])
-def test_what_killed_saves_have_left_goes_at_the_next_start(start, appendonly):
+def test_files_of_killed_saves_are_removed_at_startup(start, appendonly):
     server = start("server", "--appendonly", appendonly, "--enable-debug-command", "yes", "--rdb-key-save-delay", 1000)
     commands = [("BGREWRITEAOF", "aof_rewrite_in_progress"), ("BGSAVE", "rdb_bgsave_in_progress")]
     for command, field in commands if appendonly == "yes" else commands[1:]:

@@ -192,7 +192,7 @@ def test_replication_is_measured(start_node):
     assert "latency_percentiles_usec_set" in sections(replica, "latencystats")["Latencystats"]
 
 
-def test_what_ends_is_counted_however_it_goes(start_node):
+def test_every_kind_of_expiry_is_counted(start_node):
     node = start_node("--save", "", "--enable-debug-command", "yes")
     node.call("DEBUG", "SET-ACTIVE-EXPIRE", 0)
     node.call("SET", "met", 1, "PX", 1)
@@ -254,7 +254,7 @@ def test_fields_may_get_an_end_when_memory_is_used_up(start_node):
     assert ask(node, "HEXPIRE", "hash", "100", "FIELDS", "1", "f") == [1]
 
 
-def test_what_is_said_to_every_master_succeeds_on_each(shared_cluster):
+def test_commands_for_all_masters_succeed_on_each(shared_cluster):
     masters = [shared_cluster.node_at(port) for port in shared_cluster.owners().values()]
     library = "#!lua name=everywhere\nredis.register_function('f', function() return 1 end)"
     assert {master.call("FUNCTION", "LOAD", library) for master in masters} == {"everywhere"}

@@ -159,7 +159,7 @@ def test_an_operator_may_leave_out_what_modules_kept(folder, start_node):
     assert kept.read_bytes() == content != (node.folder / "dump.rdb").read_bytes()
 
 
-def test_what_no_module_has_kept_is_no_hindrance(folder, start_node):
+def test_empty_module_data_do_not_prevent_a_load(folder, start_node):
     port = free_port()
     nothing = b"\xf7\x81~\x8a\r4\xd3M\x00\x00\x02\x01\x02\x00\x00"
     data_file(pathlib.Path(folder) / f"node-{port}", DATA % nothing)

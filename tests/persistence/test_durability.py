@@ -46,7 +46,7 @@ def restart(group: Group) -> str:
     return slotward("cluster", "status", "--sentinels", address)
 
 
-def test_what_was_restored_survives_that_everybody_is_killed(group: Group, folder: str, start_node) -> None:
+def test_restored_data_survive_a_kill_of_all_processes(group: Group, folder: str, start_node) -> None:
     source = start_node("--enable-debug-command", "yes")
     source.call("DEBUG", "POPULATE", 3000)
     store = pathlib.Path(folder) / "store"
@@ -95,7 +95,7 @@ def test_a_node_that_saves_nothing_is_named(folder: str, start_node) -> None:
     assert f"Not on disk, because `save` and `appendonly` are off: {node.address}" in text, text
 
 
-def test_what_was_flushed_stays_away(start_node) -> None:
+def test_flushed_keys_do_not_return_after_a_restart(start_node) -> None:
     node = start_node("--enable-debug-command", "yes")
     node.call("DEBUG", "POPULATE", 1000)
     node.call("SAVE")

@@ -571,7 +571,7 @@ def test_the_empty_text_is_found_where_the_field_keeps_it(node: Process) -> None
 
 
 @pytest.mark.parametrize(("query", "dialect"), [("(*)", "1"), ("red $word", "1"), ("@title:(@price:[0 9])", "2")])
-def test_what_belongs_to_another_dialect_is_refused(node: Process, query: str, dialect: str) -> None:
+def test_syntax_of_another_dialect_is_refused(node: Process, query: str, dialect: str) -> None:
     create(node)
     with pytest.raises(redis.ResponseError, match="Syntax error at offset"):
         found(node, query, "DIALECT", dialect)
