@@ -115,8 +115,8 @@ impl Store for DirectoryStore {
 
     fn list(&self, prefix: &str) -> anyhow::Result<Vec<StoredObject>> {
         let mut found = Vec::new();
-        let mut folders = vec![String::new()];
-        while let Some(directory) = folders.pop() {
+        let mut directories = vec![String::new()];
+        while let Some(directory) = directories.pop() {
             let path = self.0.join(&directory);
             let entries = match fs::read_dir(&path) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
@@ -136,7 +136,7 @@ impl Store for DirectoryStore {
                     if name != "lost+found/"
                         && (name.starts_with(prefix) || prefix.starts_with(&name))
                     {
-                        folders.push(name);
+                        directories.push(name);
                     }
                 } else if name.starts_with(prefix) {
                     let age = metadata.modified().ok().and_then(|at| at.elapsed().ok());

@@ -136,7 +136,7 @@ impl RunningQuery {
     }
 
     /// Non-blocking variant of [`RunningQuery::step`] for query threads. Returns false at a locked
-    /// slot or the disk.
+    /// slot or a document on disk.
     pub(super) fn try_step(
         &mut self,
         search: &Search,

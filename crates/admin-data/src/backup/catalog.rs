@@ -20,20 +20,20 @@ pub(super) fn list(
     store: &dyn Store,
     name: Option<&str>,
 ) -> anyhow::Result<BTreeMap<String, Listing>> {
-    let mut folders: BTreeMap<String, Listing> = BTreeMap::new();
+    let mut directories: BTreeMap<String, Listing> = BTreeMap::new();
     for file in store.list(&name.map(|name| format!("{name}/")).unwrap_or_default())? {
         let at = name.map_or_else(|| file.name.find('/'), |name| Some(name.len()));
         if let Some((directory, rest)) =
             at.and_then(|at| Some((file.name.get(..at)?, file.name.get(at + 1..)?)))
         {
-            folders
+            directories
                 .entry(directory.to_owned())
                 .or_default()
                 .0
                 .insert(rest.to_owned(), file.clone());
         }
     }
-    Ok(folders)
+    Ok(directories)
 }
 
 /// The number of the increment that a file belongs to.

@@ -14,8 +14,8 @@ use slotward_types::slot_of;
 use super::tests::Fixture;
 use super::*;
 use crate::{
-    DbSet, EntryRef, FreeMemory, LargeEntry, OffloadedEntries, OffloadedEntry, SampledKey,
-    SnapshotSink, Str, Tiering, ValueRef, WalkCursor, WalkStep,
+    DbSet, EntryRef, FreeMemory, LargeEntry, SampledKey, SnapshotSink, Str, Tiering, ValueRef,
+    WalkCursor, WalkStep,
 };
 
 const DB: DbIndex = DbIndex(0);

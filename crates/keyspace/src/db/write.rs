@@ -513,12 +513,12 @@ impl<'a> Db<'a> {
         Ok(EntryPtr::of(&occupied))
     }
 
-    /// Prepares for changing the key's value in place. Returns the snapshot reference to wait for, if the change
-    /// would otherwise copy the value for a snapshot.
+    /// Prepares for changing the key's value in place. Returns the snapshot reference to wait for,
+    /// if the change would otherwise copy the value for a snapshot.
     pub fn snapshot_ref_of(&mut self, key: &Key<'_>) -> Option<SnapshotRef> {
         self.end_borrow();
         self.stored_entry(key).filter(|entry| snapshot::is_large(*entry))?;
-        self.entry_for_write(key)?.view().reference()
+        self.entry_for_write(key)?.view().snapshot_ref()
     }
 
     /// Tells the [`Observer`](crate::Observer) that a value is about to move to another key.

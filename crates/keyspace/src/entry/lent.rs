@@ -136,7 +136,7 @@ impl<'a> EntryView<'a> {
     }
 
     /// The snapshot reference that a writer could wait for, if any.
-    pub(crate) fn reference(self) -> Option<SnapshotRef> {
+    pub(crate) fn snapshot_ref(self) -> Option<SnapshotRef> {
         let lent = self.lent().filter(|lent| !lent.is_overdue.load(Ordering::Relaxed))?;
         self.is_borrowed()
             .then(|| SnapshotRef { lent: Arc::downgrade(lent), copy_bytes: lent.copy_bytes() })

@@ -203,7 +203,7 @@ impl Fixture {
             Step::Walk(which, budget) => self.walk(which, budget),
             Step::Abandon(which) => {
                 if let Some(index) = which.checked_rem(self.running.len()) {
-                    self.keyspace.end_snapshot(self.running.swap_remove(index).id);
+                    drop(self.keyspace.end_snapshot(self.running.swap_remove(index).id));
                 }
             }
             Step::Flush(dbs) => self.flush(dbs),

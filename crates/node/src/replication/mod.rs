@@ -1,4 +1,4 @@
-//! The node's side of replication: its log, the replicas that follow it, the master it follows.
+//! The tasks that serve the node's replicas and follow its master. The log is in `state`.
 //!
 //! The protocol logic is in `slotward_replication`; this module adds sockets and timers. The node's
 //! master is set by `REPLICAOF`, or by the control plane if sentinels manage it.

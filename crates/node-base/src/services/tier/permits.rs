@@ -76,7 +76,7 @@ impl LoadPermits {
         LoadPermits(std::array::from_fn(of_kind))
     }
 
-    /// Waits for a permit. The caller must hold none of a parked command.
+    /// Waits for a permit. The caller must hold no `Reader` or `Writer` permit.
     pub async fn enter(&self, class: LoadClass) -> Permit {
         let semaphore = self.0[class.kind as usize][class.size].clone();
         Permit { class, _permit: semaphore.acquire_owned().await.expect("it is never closed") }
