@@ -1,5 +1,6 @@
 """Every command in every context: master, replica and a node that loads the master's AOF end with the same data."""
 
+import itertools
 import shutil
 
 import pytest
@@ -7,6 +8,7 @@ import pytest
 from support import harness
 from support.command_table import DEBUG, Client, parse, rows, scripts, split
 from support.harness import HOST, eventually, run_binary
+from support.modules import probe
 from support.resp import Connection, Error
 
 SETUPS = {"one worker": ("--io-threads", 1), "many workers": ("--io-threads", harness.PRODUCTION_WORKERS),
@@ -115,6 +117,42 @@ def test_commands_on_data(shard):
                         differences.append((context, command, reply))
     shard.check()
     assert differences == [], "a command fails in one context and not in another"
+
+
+def failures(replies):
+    return [isinstance(reply, Error) for reply in replies]
+
+
+def scripts_without(flags, prefix):
+    return [script for script in scripts(prefix) if not any(flags & {*command.row.flags} for command in script)]
+
+
+def test_commands_from_a_module(start_node):
+    shard = Shard(start_node, ("--loadmodule", probe()))
+    omitted = {"blocking", "noscript"}
+    for plain, script in zip(scripts_without(omitted, b"%d:plain"), scripts_without(omitted, b"%d:module")):
+        replies = shard.client.pipeline([["P.CALL", "!Ev", *command.words] for command in script])
+        assert failures(replies) == failures(run(shard.client, "plain", plain)), (script, replies)
+    shard.check()
+
+
+def test_commands_that_wait_for_their_slot(start_node):
+    shard = Shard(start_node, ())
+    parked = scripts_without({"blocking"}, b"{slot}%d:")
+    clients = [Connection(shard.master.port) for _ in parked]
+    replies = [[] for _ in parked]
+    for step in itertools.zip_longest(*parked):
+        shard.client.send_all([["EVAL", "for _ = 1, 3e6 do end return redis.call('EXISTS', KEYS[1])", 1, "{slot}"]])
+        sent = [at for at, command in enumerate(step) if command]
+        for at in sent:
+            clients[at].send_all([step[at].words])
+        for at in sent:
+            replies[at].append(clients[at].read())
+        assert shard.client.read() == 0
+    assert shard.master.info("all")["commands_set_aside"] > 0
+    for plain, got in zip(scripts_without({"blocking"}, b"{plain}%d:"), replies):
+        assert failures(got) == failures(run(shard.client, "plain", plain)), (plain, got)
+    shard.check()
 
 
 def test_commands_about_the_node(shard, start_node):
