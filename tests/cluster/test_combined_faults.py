@@ -12,6 +12,7 @@ import redis
 
 from support import harness
 from support.harness import eventually, redis_cli, run_binary
+from support.resp import Connection
 from support.shards import (
     DURABLE,
     SLOT,
@@ -396,3 +397,28 @@ def test_without_a_majority_of_sentinels_a_dead_master_is_reported_and_no_failov
     eventually(lambda: "cluster_state:fail" in redis_cli("-p", replica.port, "CLUSTER", "INFO"), "the state to fail")
     with pytest.raises(redis.ResponseError, match="slotward cluster recover"):
         replica.call("CLUSTER", "FAILOVER", "TAKEOVER")
+
+
+def test_a_node_that_restarts_without_sentinels_reports_no_function_or_index_as_missing(start):
+    cluster = start("--appendonly", "yes", masters=1, replicas=0, sentinels=1)
+    master, sentinel = cluster.nodes[0], cluster.sentinels[0]
+    master.call("FUNCTION", "LOAD", "#!lua name=one\nredis.register_function('one', function() return 1 end)")
+    master.call("FT.CREATE", "index", "SCHEMA", "tag", "TAG")
+    sentinel.kill()
+    master.kill()
+    client = Connection(master.start().port)
+    for call in (["FCALL", "one", 0], ["FCALL", "one", 1, "key"], ["FCALL_RO", "one", 1, "key"],
+                 ["FT.SEARCH", "index", "*"], ["FT.INFO", "index"]):
+        assert client.call(*call).startswith(b"CLUSTERDOWN"), call
+    client.call("MULTI")
+    client.call("FCALL", "one", 0)
+    assert "CLUSTERDOWN" in repr(client.call("EXEC"))
+
+    def is_served():
+        reply = client.call("FCALL", "one", 1, "key")
+        assert reply == 1 or reply.startswith(b"CLUSTERDOWN")
+        return reply == 1
+
+    sentinel.start()
+    eventually(is_served, "the function")
+    assert client.call("FCALL", "other", 1, "key").startswith(b"ERR Function not found")

@@ -28,18 +28,21 @@ mod wire;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use slotward_commands::ProxyPolicy;
 use slotward_commands::{
-    Access, Arg, CmdError, Command, Flags, Group, IndirectAccess, KeySpec, Merge,
+    Access, Arg, CmdError, Command, Flags, Group, IndirectAccess, KeySpec, Merge, ProxyPolicy,
 };
 use slotward_indexer::SearchIndex;
 use slotward_keyspace::DbIndex;
+use slotward_node::cluster::control::awaits_shared_state;
+use slotward_node::execution::admission::NO_LEASE_CLUSTER;
 use slotward_node::execution::call::{Handler, NodeCall, NodeCommand};
 use slotward_node::execution::rows::row;
 use slotward_node_base::platform::clock;
 use slotward_resp::Args;
+use slotward_topology::SharedStateKind;
 
 use self::completeness::complete_index;
+
 pub use feature::SearchFeature;
 
 const WRITE: Flags = Flags::WRITE.union(Flags::DENYOOM);
@@ -502,6 +505,9 @@ async fn index_for_query(
 /// By default, combines the messages of all Redis versions, since applications search for one of
 /// them. Some compare the whole message, which in Redis Stack depends on the command.
 pub(crate) fn index_not_found(call: &NodeCall<'_>, name: &[u8]) -> CmdError {
+    if awaits_shared_state(call.node, SharedStateKind::Indexes) {
+        return CmdError::text(NO_LEASE_CLUSTER);
+    }
     let name = String::from_utf8_lossy(name);
     let command = call.text(0).to_ascii_lowercase();
     let command = command.trim_start_matches("ft.");

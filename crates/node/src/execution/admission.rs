@@ -62,7 +62,8 @@ pub struct Admission {
 }
 
 pub(crate) const READ_ONLY: &str = slotward_resp::known_error::READ_ONLY_REPLICA;
-const NO_LEASE_CLUSTER: &str = "CLUSTERDOWN The cluster is down";
+/// The error reply of a cluster node without a lease.
+pub const NO_LEASE_CLUSTER: &str = "CLUSTERDOWN The cluster is down";
 const NO_LEASE: &str = "MASTERDOWN This master has no lease from its sentinels at the moment";
 const NO_REPLICAS: &str = "NOREPLICAS Not enough good replicas to write.";
 /// The error reply while the data set is being loaded.

@@ -36,6 +36,18 @@ pub(super) fn applied_version(node: &Node, kind: SharedStateKind) -> u64 {
     }
 }
 
+/// Whether a cluster node has started, but has yet to get this state from its sentinels. What it
+/// lacks until then may well exist.
+pub fn awaits_shared_state(node: &Node, kind: SharedStateKind) -> bool {
+    // The state is applied before the node gets a role.
+    if !node.is_cluster() || node.role.holds_lease(node.role.load()) {
+        return false;
+    }
+    let map = node.cluster.slot_map.load();
+    let topology = map.topology();
+    topology.version == 0 || applied_version(node, kind) < topology.shared_state(kind).version
+}
+
 /// A query that completes once the node has at least this version. It covers no slots.
 pub struct HasVersion {
     pub(super) kind: SharedStateKind,

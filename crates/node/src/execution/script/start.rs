@@ -121,9 +121,7 @@ impl ExecutionContext<'_> {
     #[cold]
     fn fail_lookup(&mut self, command: &Request<'_>, text: String) -> Flow {
         let Request { id, argv, .. } = *command;
-        if self.conn.pending_effects.is_none()
-            && let Err(stop) = self.check_missing_script(command)
-        {
+        if let Err(stop) = self.check_missing_script(command) {
             return self.reject_or_wait(id, stop);
         }
         self.feed_script_to_monitors(id, argv);
@@ -135,7 +133,8 @@ impl ExecutionContext<'_> {
     /// Only a node that would run a function may report it as missing, which clients do not retry.
     /// Any other may have yet to get it from its files, its master or its sentinels.
     fn check_missing_script(&mut self, command: &Request<'_>) -> Result<(), Stop> {
-        if self.admission.is_loading() {
+        let in_transaction = self.conn.pending_effects.is_some();
+        if self.admission.is_loading() && !in_transaction {
             return Err(Stop::reject(Check::Role, LOADING));
         }
         // After `NOSCRIPT`, a client sends the text, which takes the checks with its own flags.
@@ -143,6 +142,9 @@ impl ExecutionContext<'_> {
             return Ok(());
         }
         let request = Request { flags: effective_flags(command.flags, None), ..*command };
+        if in_transaction {
+            return self.admit(Origin::QueuedScript, &request).map(drop);
+        }
         self.admit(Origin::ScriptStart { was_parked: false }, &request)?;
         let routed = self.route_queued(request.id, request.argv, request.flags, request.slots);
         self.conn.asking = false;
