@@ -132,6 +132,8 @@ def test_commands_from_a_module(start_node):
     omitted = {"blocking", "noscript"}
     for plain, script in zip(scripts_without(omitted, b"%d:plain"), scripts_without(omitted, b"%d:module")):
         replies = shard.client.pipeline([["P.CALL", "!Ev", *command.words] for command in script])
+        # The probe puts each reply's type and length before it.
+        replies = [reply[-1] if isinstance(reply, list) else reply for reply in replies]
         assert failures(replies) == failures(run(shard.client, "plain", plain)), (script, replies)
     shard.check()
 
