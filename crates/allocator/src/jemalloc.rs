@@ -4,6 +4,7 @@ use std::cell::Cell;
 use std::ffi::{CStr, c_uint};
 use std::ptr::NonNull;
 use std::sync::LazyLock;
+use std::time::{Duration, Instant};
 
 use tikv_jemalloc_ctl::{Error, background_thread, epoch, raw, stats, stats_print};
 
@@ -16,6 +17,8 @@ pub struct PageStats {
     pub active: u64,
     /// All mapped pages.
     pub mapped: u64,
+    /// Free pages that are still resident.
+    pub dirty: u64,
     /// Free pages that the OS may reclaim.
     pub muzzy: u64,
 }
@@ -29,11 +32,17 @@ pub fn page_stats() -> Result<PageStats, Error> {
     epoch::advance()?;
     // SAFETY: the names are nul-terminated controls whose values are a `size_t`. Arena 4096 stands
     // for all arenas.
-    let (muzzy_pages, page_bytes): (usize, usize) =
-        unsafe { (raw::read(b"stats.arenas.4096.pmuzzy\0")?, raw::read(b"arenas.page\0")?) };
+    let (dirty_pages, muzzy_pages, page_bytes): (usize, usize, usize) = unsafe {
+        (
+            raw::read(b"stats.arenas.4096.pdirty\0")?,
+            raw::read(b"stats.arenas.4096.pmuzzy\0")?,
+            raw::read(b"arenas.page\0")?,
+        )
+    };
     Ok(PageStats {
         active: stats::active::read()? as u64,
         mapped: stats::mapped::read()? as u64,
+        dirty: (dirty_pages * page_bytes) as u64,
         muzzy: (muzzy_pages * page_bytes) as u64,
     })
 }
@@ -66,9 +75,24 @@ pub fn shorten_decay_time() -> Result<(), Error> {
     Ok(())
 }
 
-/// Returns all unused pages to the OS.
+/// Returns unused pages to the OS. jemalloc skips an arena that another thread is purging.
 pub fn purge() {
     assert!(run(c"arena.4096.purge"), "jemalloc cannot purge");
+}
+
+/// Like [`purge`], but waits for the arenas that it would skip. Freeing much memory wakes the
+/// background thread, which then returns only a small part of it.
+pub fn purge_all() {
+    /// Other threads free pages meanwhile, so the count need not reach zero.
+    const DIRTY_BYTES_MAX: u64 = 4 << 20;
+    const TIMEOUT: Duration = Duration::from_secs(1);
+    let start = Instant::now();
+    purge();
+    while page_stats().is_ok_and(|pages| pages.dirty > DIRTY_BYTES_MAX) && start.elapsed() < TIMEOUT
+    {
+        std::thread::sleep(Duration::from_millis(1));
+        purge();
+    }
 }
 
 /// Runs a control that takes no values. Returns whether it succeeded.

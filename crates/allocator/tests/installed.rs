@@ -69,3 +69,21 @@ fn purge_unmaps_free_pages() {
     jemalloc::purge();
     assert!(jemalloc::page_stats().unwrap().mapped < before - (30 << 20));
 }
+
+#[test]
+fn purge_all_waits_for_a_purge_on_another_thread() {
+    let _alone = ALONE.lock().unwrap();
+    let allocate = |blocks| std::hint::black_box(vec![vec![1u8; 1 << 20]; blocks]);
+    let dirty = || jemalloc::page_stats().unwrap().dirty;
+    for _ in 0..3 {
+        let (first, second) = (allocate(200), allocate(20));
+        drop(first);
+        let other = std::thread::spawn(jemalloc::purge);
+        // A purge takes its pages out of the count before it returns them.
+        while dirty() > 10 << 20 && !other.is_finished() {}
+        drop(second);
+        jemalloc::purge_all();
+        assert!(dirty() < 10 << 20);
+        other.join().unwrap();
+    }
+}

@@ -47,7 +47,7 @@ pub fn usage() -> Usage {
 
 /// Like [`usage`], but never cached. Takes up to a millisecond.
 pub fn measure() -> Usage {
-    let jemalloc::PageStats { active, mapped, muzzy } =
+    let jemalloc::PageStats { active, mapped, muzzy, .. } =
         jemalloc::page_stats().ok().filter(|_| has_own_allocator()).unwrap_or_default();
     let usage = Usage { allocated: allocated(), active, mapped, muzzy, resident: resident().total };
     *CACHE.lock() = Some((Instant::now(), usage));
@@ -109,6 +109,12 @@ pub fn purge_in_background(enabled: bool) {
 /// Returns unused pages to the OS.
 pub fn purge() {
     jemalloc::purge();
+    *CACHE.lock() = None;
+}
+
+/// Like [`purge`], but waits for other threads that are purging. Do not call it on a worker.
+pub fn purge_all() {
+    jemalloc::purge_all();
     *CACHE.lock() = None;
 }
 

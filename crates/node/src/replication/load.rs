@@ -71,7 +71,7 @@ impl RoomMaker {
         self.drop_requests.send(DropRequest { current, old_data }).ok()?;
         drop(dropped.recv().ok()?);
         // The pages belong to other threads' arenas, so the load could not reuse them.
-        memory::purge();
+        memory::purge_all();
         Some(())
     }
 }
@@ -125,7 +125,7 @@ pub(super) fn start_spooling(
         };
         let mut checked = load::check(ChunkReader::new(next), node.keyspace, &live, THREADS);
         if is_too_large {
-            memory::purge();
+            memory::purge_all();
             while spool_chunk().is_some() {}
             checked = Ok(RdbMetadata::default());
         }
