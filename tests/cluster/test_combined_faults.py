@@ -408,7 +408,8 @@ def test_a_node_that_restarts_without_sentinels_reports_no_function_or_index_as_
     master.kill()
     client = Connection(master.start().port)
     for call in (["FCALL", "one", 0], ["FCALL", "one", 1, "key"], ["FCALL_RO", "one", 1, "key"],
-                 ["FT.SEARCH", "index", "*"], ["FT.INFO", "index"]):
+                 ["FT.SEARCH", "index", "*"], ["FT.INFO", "index"], ["FUNCTION", "LIST"], ["FUNCTION", "DUMP"],
+                 ["FT._LIST"], ["FT.DICTDUMP", "words"], ["SLOTWARD", "EXPORT", "indexes"]):
         assert client.call(*call).startswith(b"CLUSTERDOWN"), call
     client.call("MULTI")
     client.call("FCALL", "one", 0)

@@ -8,9 +8,11 @@ use parking_lot::Mutex;
 use slotward_commands::CmdError;
 use slotward_config::{bytes_of, is_secret};
 use slotward_node::Node;
+use slotward_node::cluster::control::check_shared_state;
 use slotward_node::execution::call::{CommandResult, NodeCall};
 use slotward_node::settings::shared;
 use slotward_node_base::platform::clock;
+use slotward_topology::SharedStateKind;
 use slotward_types::Millis;
 
 /// Enables timestamps in the replication log for the given time. Replies with a lower bound of the
@@ -36,8 +38,10 @@ pub(super) fn times(call: &mut NodeCall<'_>) -> CommandResult {
 /// `SLOTWARD EXPORT INDEXES|SETTINGS`
 pub(super) fn export(call: &mut NodeCall<'_>) -> CommandResult {
     let commands = if call.is_word(2, "indexes") {
+        check_shared_state(call.node, SharedStateKind::Indexes)?;
         call.node.search.stored().commands()
     } else if call.is_word(2, "settings") {
+        check_shared_state(call.node, SharedStateKind::Settings)?;
         let (_, settings) = shared::current(call.node);
         let public = settings.iter().filter(|(name, _)| !is_secret(name));
         public.map(|(name, value)| ["CONFIG", "SET", name, value].map(bytes_of).to_vec()).collect()

@@ -475,6 +475,7 @@ fn function_load(call: &mut NodeCall<'_>) -> CommandResult {
 }
 
 fn function_list(call: &mut NodeCall<'_>) -> CommandResult {
+    control::check_shared_state(call.node, SharedStateKind::Functions)?;
     let mut pattern = None;
     let mut with_code = false;
     let mut index = 2;
@@ -550,6 +551,7 @@ fn function_delete(call: &mut NodeCall<'_>) -> CommandResult {
 }
 
 fn function_dump(call: &mut NodeCall<'_>) -> CommandResult {
+    control::check_shared_state(call.node, SharedStateKind::Functions)?;
     let functions = call.node.scripts.functions.load();
     call.reply.bulk(&dump_functions(functions.sources(), call.live.settings.rdbcompression));
     Ok(())

@@ -225,6 +225,7 @@ pub(super) fn drop_if_exists(call: &mut NodeCall<'_>) -> CommandResult {
 
 /// `FT._LIST`
 pub(super) fn list(call: &mut NodeCall<'_>) -> CommandResult {
+    control::check_shared_state(call.node, SharedStateKind::Indexes)?;
     let mut indexes = call.node.search.all();
     let may_read = |prefix: &[u8]| call.allows(DbIndex(0), IndirectAccess::ReadPrefix(prefix));
     indexes.retain(|index| index.definition().prefixes.iter().all(|prefix| may_read(prefix)));

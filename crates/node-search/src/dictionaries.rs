@@ -2,7 +2,9 @@
 
 use slotward_commands::CmdError;
 use slotward_indexer::stored::Change;
+use slotward_node::cluster::control;
 use slotward_node::execution::call::{CommandResult, NodeCall};
+use slotward_topology::SharedStateKind;
 
 use super::definitions::change;
 
@@ -24,6 +26,7 @@ pub(super) fn edit(call: &mut NodeCall<'_>, adds: bool) -> CommandResult {
 
 /// `FT.DICTDUMP name`
 pub(super) fn dump(call: &mut NodeCall<'_>) -> CommandResult {
+    control::check_shared_state(call.node, SharedStateKind::Indexes)?;
     let words = call.node.search.dictionary_words(call.arg(1));
     let words = words.ok_or(CmdError::text("could not open dict key"))?;
     call.reply.set(words.len());

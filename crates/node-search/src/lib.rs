@@ -33,8 +33,7 @@ use slotward_commands::{
 };
 use slotward_indexer::SearchIndex;
 use slotward_keyspace::DbIndex;
-use slotward_node::cluster::control::awaits_shared_state;
-use slotward_node::execution::admission::NO_LEASE_CLUSTER;
+use slotward_node::cluster::control::check_shared_state;
 use slotward_node::execution::call::{Handler, NodeCall, NodeCommand};
 use slotward_node::execution::rows::row;
 use slotward_node_base::platform::clock;
@@ -505,8 +504,8 @@ async fn index_for_query(
 /// By default, combines the messages of all Redis versions, since applications search for one of
 /// them. Some compare the whole message, which in Redis Stack depends on the command.
 pub(crate) fn index_not_found(call: &NodeCall<'_>, name: &[u8]) -> CmdError {
-    if awaits_shared_state(call.node, SharedStateKind::Indexes) {
-        return CmdError::text(NO_LEASE_CLUSTER);
+    if let Err(error) = check_shared_state(call.node, SharedStateKind::Indexes) {
+        return error;
     }
     let name = String::from_utf8_lossy(name);
     let command = call.text(0).to_ascii_lowercase();

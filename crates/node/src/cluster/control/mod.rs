@@ -66,7 +66,7 @@ use slotward_node_base::services::pause::Paused;
 use slotward_node_base::services::release_marker::{has_release_marker, is_released};
 use state_file::StateFile;
 use streams::Sentinel;
-pub use versions::{HasVersion, awaits_shared_state};
+pub use versions::{HasVersion, check_shared_state};
 
 /// Maximum lag at which a replica is proposed for the in-sync set.
 const LAG_BYTES_MAX: u64 = 1 << 20;

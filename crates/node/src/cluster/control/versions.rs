@@ -11,8 +11,9 @@ use slotward_commands::CmdError;
 use slotward_resp::{Args, OwnedArgs};
 use slotward_topology::{Liveness, SharedStateKind, SlotRanges};
 
-use super::health;
+use super::{Control, ControlHandle, health};
 use crate::cluster::fan_out::{ShardQuery, ShardReply, query_nodes};
+use crate::execution::admission::NO_LEASE_CLUSTER;
 use crate::execution::call::NodeCall;
 use crate::node::Node;
 
@@ -36,16 +37,20 @@ pub(super) fn applied_version(node: &Node, kind: SharedStateKind) -> u64 {
     }
 }
 
-/// Whether a cluster node has started, but has yet to get this state from its sentinels. What it
-/// lacks until then may well exist.
-pub fn awaits_shared_state(node: &Node, kind: SharedStateKind) -> bool {
+/// Refuses to report on this state while a cluster node has yet to get it from its sentinels. What
+/// the node lacks until then may well exist.
+pub fn check_shared_state(node: &Node, kind: SharedStateKind) -> Result<(), CmdError> {
+    let is_local = Control::of(node).handle.get().is_some_and(ControlHandle::is_local);
     // The state is applied before the node gets a role.
-    if !node.is_cluster() || node.role.holds_lease(node.role.load()) {
-        return false;
+    if !node.is_cluster() || is_local || node.role.holds_lease(node.role.load()) {
+        return Ok(());
     }
     let map = node.cluster.slot_map.load();
     let topology = map.topology();
-    topology.version == 0 || applied_version(node, kind) < topology.shared_state(kind).version
+    if topology.version == 0 || applied_version(node, kind) < topology.shared_state(kind).version {
+        return Err(CmdError::text(NO_LEASE_CLUSTER));
+    }
+    Ok(())
 }
 
 /// A query that completes once the node has at least this version. It covers no slots.
