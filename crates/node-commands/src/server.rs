@@ -10,9 +10,9 @@ use slotward_node::execution::audit;
 use slotward_node::execution::call::{
     CommandResult, Handler, HandlerFuture, NodeCall, NodeCommand,
 };
-use slotward_node::node::shutdown::ShutdownOptions;
 use slotward_node_base::platform::clock;
 use slotward_node_base::services::clients::mark;
+use slotward_node_base::services::shutdown::ShutdownOptions;
 use slotward_types::Slot;
 
 use super::{ADMIN, ANYTIME, row};

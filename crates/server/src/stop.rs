@@ -10,10 +10,10 @@ use std::time::{Duration, Instant};
 
 use slotward_config::Settings;
 use slotward_node::cluster::control;
-use slotward_node::node::shutdown::ShutdownOptions;
 use slotward_node::persistence::{aof, saves};
 use slotward_node::state::aof::Phase;
 use slotward_node::{Node, replication};
+use slotward_node_base::services::shutdown::ShutdownOptions;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// The polling interval while `DEBUG PAUSE-CRON` is active.

@@ -26,6 +26,7 @@ pub mod release_marker;
 pub mod replica_slots;
 pub mod rollback;
 pub mod secret_record;
+pub mod shutdown;
 pub mod stalls;
 pub mod stats;
 pub mod tier;

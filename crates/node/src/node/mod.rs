@@ -12,7 +12,6 @@ pub(crate) mod memory;
 pub mod positions;
 mod replication_limits;
 pub mod role;
-pub mod shutdown;
 mod subsystems;
 #[cfg(test)]
 pub(crate) mod testing;

@@ -9,11 +9,11 @@ use std::time::Duration;
 use slotward_config::{SavePoint, Settings};
 use slotward_encryption::{EncryptedDisk, key_store};
 use slotward_node_base::services::pause::{Paused, UNTIL_RELEASED};
+use slotward_node_base::services::shutdown::ShutdownOptions;
 use slotward_system::Folder;
 use tokio::sync::oneshot;
 
 use crate::node::Node;
-use crate::node::shutdown::ShutdownOptions;
 use crate::persistence::disk_monitor;
 use crate::persistence::snapshot::{self, SaveError, SaveTarget, StartedSave};
 use crate::state::saves::{ActiveSave, Progress, Saves, now_s};

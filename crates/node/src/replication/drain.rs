@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use slotward_node_base::platform::clock;
 use slotward_node_base::services::pause::Paused;
+use slotward_node_base::services::shutdown::ReplicaCatchUp;
 use slotward_types::{Millis, ReplOffset};
 
 use crate::node::Node;
-use crate::node::shutdown::ReplicaCatchUp;
 use crate::replication::UNTIL_RELEASED;
 use crate::state::replicas::{Replica, ReplicaState};
 

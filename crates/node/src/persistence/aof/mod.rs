@@ -28,6 +28,7 @@ use slotward_config::Settings;
 use slotward_encryption::{EncryptedDisk, key_store};
 use slotward_node_base::platform::clock;
 use slotward_node_base::services::disk_health::Watched;
+use slotward_node_base::services::shutdown::ShutdownOptions;
 use slotward_persistence::Disk;
 use slotward_persistence::aof::{FileNames, Journal, SyncPolicy};
 use slotward_system::Folder;
@@ -35,7 +36,6 @@ use slotward_types::Millis;
 use tokio::sync::oneshot;
 
 use crate::node::Node;
-use crate::node::shutdown::ShutdownOptions;
 use crate::persistence::snapshot;
 use crate::state::aof::{ALL_SYNCED, Aof, LAG_BYTES_MAX, Phase, RELEASE_ALL, WriterHandle};
 use writer::Writer;

@@ -3,9 +3,10 @@
 use std::os::fd::OwnedFd;
 
 use parking_lot::Mutex;
-use slotward_node_base::platform::clock;
 use slotward_types::{Millis, ReplOffset};
 use tokio::sync::watch;
+
+use crate::platform::clock;
 
 /// The shutdown stage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
@@ -46,9 +47,9 @@ pub struct Shutdown(
 #[derive(Debug, Clone, Copy)]
 pub struct ReplicaCatchUp {
     /// The offset that replicas must reach.
-    pub(crate) target_offset: ReplOffset,
+    pub target_offset: ReplOffset,
     /// The deadline, on the monotonic clock.
-    pub(crate) deadline: Millis,
+    pub deadline: Millis,
 }
 
 impl Shutdown {
@@ -76,12 +77,12 @@ impl Shutdown {
     }
 
     /// Sets or clears the wait for replicas, and returns the previous one.
-    pub(crate) fn set_catch_up(&self, catch_up: Option<ReplicaCatchUp>) -> Option<ReplicaCatchUp> {
+    pub fn set_catch_up(&self, catch_up: Option<ReplicaCatchUp>) -> Option<ReplicaCatchUp> {
         std::mem::replace(&mut *self.2.lock(), catch_up)
     }
 
     /// The current or last wait for replicas.
-    pub(crate) fn catch_up(&self) -> Option<ReplicaCatchUp> {
+    pub fn catch_up(&self) -> Option<ReplicaCatchUp> {
         *self.2.lock()
     }
 
