@@ -49,6 +49,7 @@ use tokio::sync::{mpsc, oneshot};
 use crate::node::Node;
 pub use crate::node::cluster_change::ClusterChange;
 pub use crate::node::cluster_change::ClusterChangeError;
+use crate::node::feature::LocalFuture;
 use agent::{AgentParams, Input};
 pub use changes::has_keys_in;
 pub use common::update_shared_state;
@@ -123,7 +124,17 @@ impl ControlHandle {
         self.change_by(client.user_and_address(), change).await
     }
 
-    async fn change_by(
+    /// Boxed, because each crate that awaits an `async fn` compiles it again.
+    #[inline(never)]
+    fn change_by(
+        &self,
+        by: String,
+        change: ClusterChange,
+    ) -> LocalFuture<'_, Result<String, ClusterChangeError>> {
+        Box::pin(self.request_change(by, change))
+    }
+
+    async fn request_change(
         &self,
         by: String,
         change: ClusterChange,

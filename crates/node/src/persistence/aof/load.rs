@@ -32,6 +32,7 @@ use crate::execution::apply::{Applier, ApplyError, BatchApplier, Failure, UnitBa
 use crate::execution::script::{self, Functions};
 use crate::execution::worker::Worker;
 use crate::node::Node;
+use crate::node::feature::LocalFuture;
 use crate::persistence::load::ExpiredKeyPolicy;
 use crate::persistence::{loading, snapshot};
 use crate::state::aof::Phase;
@@ -278,7 +279,23 @@ struct Loader<'n> {
 }
 
 impl Loader<'_> {
-    async fn load(&self, name: &str, is_first: bool, is_last: bool) -> anyhow::Result<LoadedEnd> {
+    #[inline(never)]
+    fn load<'a>(
+        &'a self,
+        name: &'a str,
+        is_first: bool,
+        is_last: bool,
+    ) -> LocalFuture<'a, anyhow::Result<LoadedEnd>> {
+        // Boxed, because each crate that awaits an `async fn` compiles it again.
+        Box::pin(self.load_file(name, is_first, is_last))
+    }
+
+    async fn load_file(
+        &self,
+        name: &str,
+        is_first: bool,
+        is_last: bool,
+    ) -> anyhow::Result<LoadedEnd> {
         let started = Instant::now();
         if is_last {
             self.discard_corrupt_tail(name)?;
