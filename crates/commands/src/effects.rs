@@ -57,7 +57,7 @@ impl Effects {
     }
 
     /// Resets the effects for the next call.
-    #[inline]
+    #[inline(always)]
     pub fn clear(&mut self) {
         self.changes = 0;
         self.rewritten = None;

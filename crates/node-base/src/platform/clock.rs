@@ -86,6 +86,7 @@ pub fn start_calibration() {
 }
 
 /// The tick rate per microsecond.
+#[inline]
 pub fn ticks_per_micro() -> f64 {
     static CACHED_RATE: OnceLock<f64> = OnceLock::new();
     if let Some(rate) = CACHED_RATE.get() {
@@ -118,11 +119,13 @@ pub fn time_polls<F: Future + Unpin>(mut future: F) -> impl Future<Output = (F::
 }
 
 /// A number of microseconds as ticks.
+#[inline]
 pub fn micros_to_ticks(micros: u64) -> u64 {
     (micros as f64 * ticks_per_micro()) as u64
 }
 
 /// A number of ticks as microseconds.
+#[inline]
 pub fn ticks_to_micros(ticks: u64) -> u64 {
     (ticks as f64 / ticks_per_micro()) as u64
 }

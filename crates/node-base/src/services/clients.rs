@@ -452,6 +452,7 @@ impl Client {
     }
 
     /// Whether all of `bits` are set.
+    #[inline]
     pub fn has_flag(&self, bits: u32) -> bool {
         self.flags.load(Ordering::Relaxed) & bits == bits
     }

@@ -377,7 +377,7 @@ impl Conn {
     }
 
     /// Whether this command needs a full ACL check, because the cached fast path does not allow it.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn needs_acl_check(&self, id: CommandId, argv: Args<'_>) -> bool {
         let Some(account) = &self.account else { return true };
         if account.unlimited.load(Ordering::Relaxed) {

@@ -41,6 +41,7 @@ impl Histogram {
     }
 }
 
+#[inline]
 fn bucket_of(ticks: u64) -> usize {
     let ticks = ticks.clamp(1 << LOWEST_LOG2, (1 << HIGHEST_LOG2) - 1);
     let log2 = ticks.ilog2();

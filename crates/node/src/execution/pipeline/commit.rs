@@ -11,7 +11,7 @@ use crate::execution::context::ExecutionContext;
 impl ExecutionContext<'_> {
     /// Ends a client's command, script or transaction, while its slots are still `locked`. Without a
     /// `completion`, the caller counts the command itself.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn commit(
         &mut self,
         completion: Option<Completion<'_>>,

@@ -96,7 +96,23 @@ impl ExecutionContext<'_> {
         let settings = &admission.live.data;
         let index = self.conn.db;
         let policy = admission.policy_for(request.flags);
-        let mut db = Db::new(node.keyspace, locked, index, admission.now, policy, &settings.limits);
+        let account = self.conn.account.as_deref();
+        let allows = |access: IndirectAccess<'_>| {
+            allows_indirect(node, account, index, request.argv, access)
+        };
+        let mut call = Call {
+            argv: request.argv,
+            db: Db::new(node.keyspace, locked, index, admission.now, policy, &settings.limits),
+            reply: &mut *self.reply,
+            random: &mut self.worker.random.borrow_mut(),
+            settings,
+            effects: &mut *self.effects,
+            fieldsets: &mut self.conn.fieldsets,
+            first_key: request.key,
+            acl_check: Some(&allows),
+        };
+        // The view is configured in place, because moving it afterwards would copy it twice.
+        let db = &mut call.db;
         db.set_actor(self.conn.client.id);
         if !request.writes() {
             db.allow_hidden_members();
@@ -111,21 +127,6 @@ impl ExecutionContext<'_> {
             db.set_access_tracking(false);
         }
 
-        let account = self.conn.account.as_deref();
-        let allows = |access: IndirectAccess<'_>| {
-            allows_indirect(node, account, index, request.argv, access)
-        };
-        let mut call = Call {
-            argv: request.argv,
-            db,
-            reply: &mut *self.reply,
-            random: &mut self.worker.random.borrow_mut(),
-            settings,
-            effects: &mut *self.effects,
-            fieldsets: &mut self.conn.fieldsets,
-            first_key: request.key,
-            acl_check: Some(&allows),
-        };
         // A read stores nothing, so no keys are evicted for its reply or intermediate results.
         let _transient = (admission.limits_memory && !request.writes()).then(TransientScope::enter);
         let outcome = handler(&mut call);
