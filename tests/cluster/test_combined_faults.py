@@ -423,3 +423,17 @@ def test_a_node_that_restarts_without_sentinels_reports_no_function_or_index_as_
     sentinel.start()
     eventually(is_served, "the function")
     assert client.call("FCALL", "other", 1, "key").startswith(b"ERR Function not found")
+
+
+def test_a_timeout_during_a_handover_ends_no_connection(start):
+    cluster = start(masters=1, replicas=1, sentinels=1)
+    master = cluster.master_of("{b}")
+    replica = replica_of(cluster, master)
+    clients = [Connection(master.port) for _ in range(300)]
+    for number, client in enumerate(clients):
+        client.send_all([["BLPOP", "queue", str(0.05 + number / 1000)]])
+    assert clients[0].read() is None
+    replica.call("CLUSTER", "FAILOVER")
+    for client in clients[1:]:
+        reply = client.read()
+        assert reply is None or reply.startswith((b"MOVED", b"UNBLOCKED")), reply

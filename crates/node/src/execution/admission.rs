@@ -247,6 +247,12 @@ impl Admission {
             || node.regions.gate() != self.gate
     }
 
+    /// Whether this refuses commands for the lack of a lease, which the node no longer lacks.
+    pub(super) fn predates_lease(&self, node: &Node) -> bool {
+        matches!(self.read_refusal, Some(NO_LEASE_CLUSTER | NO_LEASE))
+            && node.role.holds_lease(node.role.load())
+    }
+
     /// Whether all writes are refused.
     pub(crate) fn refuses_writes(&self) -> bool {
         self.write_refusal.is_some()

@@ -31,6 +31,7 @@ use slotward_node_base::platform::stream::{Stream, poll_read_vec};
 use slotward_node_base::services::acl::{Account, CachedPermissions};
 use slotward_node_base::services::client_buffers::Buffer;
 use slotward_node_base::services::clients::{Client, mark};
+use slotward_node_base::services::pause::Paused;
 use slotward_node_base::services::regions::Mode;
 use slotward_node_base::services::tier::PinnedKey;
 use slotward_proxy::Rejection;
@@ -643,7 +644,14 @@ pub async fn sleep(
     let node = &worker.node;
     let blocked = conn.blocked.take().expect("the connection is blocked");
     let wait = &blocked.wait;
-    let mut timeout = std::pin::pin!(sleep_until(wait.deadline));
+    let mut timeout = std::pin::pin!(async {
+        sleep_until(wait.deadline).await;
+        // A handover gives up the lease, without which this reply would end the connection. The
+        // change of role then redirects the client.
+        while node.pause.hold_mode() == Paused::Everything && !wait.is_forwarded() {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+    });
     let acked = async {
         match wait.ack_target {
             None => std::future::pending().await,

@@ -11,7 +11,7 @@ use slotward_node_base::services::pause::Paused;
 
 use super::{Check, Origin, Request, Stop};
 use crate::execution::admission::OUT_OF_MEMORY;
-use crate::execution::call::Exec;
+use crate::execution::call::{Exec, Handler};
 use crate::execution::context::{ExecutionContext, Wait};
 use crate::execution::eviction;
 
@@ -246,6 +246,11 @@ impl ExecutionContext<'_> {
             Origin::TransactionLocked(_) if !flags.accesses_data() => {
                 return admission.stale_refusal(flags);
             }
+            // Its reply could not be sent, and the connection would be closed instead.
+            Origin::Client
+                if matches!(request.info.exec, Exec::Node(Handler::Immediate(_)))
+                    && flags.contains(Flags::READ)
+                    && !self.node.role.holds_lease(admission.role) => {}
             // Operators need commands such as `INFO` most when the node has no lease.
             _ if request.is_node_command(origin) && !request.writes() => {
                 return admission.stale_refusal(flags);
@@ -332,8 +337,12 @@ impl ExecutionContext<'_> {
         );
         let is_node_command = request.is_node_command(origin);
         let may_wait = !cannot_wait && (!is_node_command || request.flags.accesses_data());
-        // During a handover, the right answer depends on who becomes master.
-        if may_wait && self.node.pause.hold_mode() != Paused::Nothing {
+        // During a handover, the right answer depends on who becomes master. Its pause may also have
+        // ended just now, and waiting then only renews the admission.
+        if may_wait
+            && (self.node.pause.hold_mode() != Paused::Nothing
+                || self.admission.predates_lease(self.node))
+        {
             return Stop::Wait(Wait::Pause(true));
         }
         let is_master = self.admission.role.is_master();

@@ -11,7 +11,7 @@ use slotward_node_base::platform::clock::Ticks;
 use slotward_node_base::services::clients::Client;
 use slotward_node_base::services::pause::{Paused, UNTIL_RELEASED};
 use slotward_resp::{OwnedArgs, Reply};
-use slotward_types::slot_of;
+use slotward_types::{Epoch, Millis, slot_of};
 
 use super::{Check, ModuleCaller, Origin, Request, ScriptCaller, Stop};
 use crate::execution::admission::Admission;
@@ -32,6 +32,8 @@ enum Condition {
     Pause,
     Killed,
     SlotNotServed,
+    /// The lease arrives after the admission has found none.
+    LateLease,
 }
 
 const CONDITIONS: [(Condition, Check); 8] = [
@@ -110,6 +112,7 @@ fn failed_check(
     match condition {
         Some(Condition::BusyScript) => admission.busy_error = Some("BUSY"),
         Some(Condition::Killed) => conn.client.kill(),
+        Some(Condition::LateLease) => node.role.set_lease(Millis(u64::MAX)),
         _ => {}
     }
     let mut context = ExecutionContext {
@@ -158,6 +161,16 @@ fn a_healthy_node_admits_a_write_from_each_origin() {
     for (name, origin, _) in expectations(&Transaction::default()) {
         assert_eq!(failed_check(&worker, None, origin, SET), None, "{name}");
     }
+}
+
+#[test]
+fn a_command_is_admitted_again_if_the_lease_has_just_arrived() {
+    let worker = Worker::new(&node_in(None), 0);
+    worker.node.role.enter_managed_mode();
+    worker.node.role.set_role(true, Epoch(1));
+    assert_eq!(failed_check(&worker, None, Origin::Client, SET), Some(Check::Role));
+    let late = failed_check(&worker, Some(Condition::LateLease), Origin::Client, SET);
+    assert_eq!(late, Some(Check::Pause));
 }
 
 #[test]
