@@ -94,6 +94,22 @@ def test_another_number_of_pods_restarts_none():
     assert templates() != templates({"settings": {"hz": 20}})
 
 
+@needs_helm
+@pytest.mark.parametrize(("values", "expected"), [
+    ({}, "200Gi"),
+    ({"resources": {"requests": None}}, "200Gi"),
+    ({"resources": {"requests": {"ephemeral-storage": "250Gi"}}}, "250Gi"),
+    ({"resources": {"limits": {"ephemeral-storage": "150Gi"}}}, None),
+    ({"tier": {"className": "local-ssd"}}, None),
+])
+def test_nodes_request_the_space_of_a_tier_without_a_claim(values, expected):
+    objects = render(merged({"tier": {"size": "200Gi"}}, values))
+    requests = {container["name"]: container["resources"]["requests"].get("ephemeral-storage")
+                for (kind, _), one in objects.items() if kind == "StatefulSet"
+                for container in one["spec"]["template"]["spec"]["containers"]}
+    assert requests == {"node": expected, "sentinel": None}
+
+
 def mounted_settings(pod, objects):
     """The files that the kubelet puts in /etc/slotward, while the cluster holds `objects`."""
     volume, = (one for one in pod["spec"]["volumes"] if one["name"] == "settings")

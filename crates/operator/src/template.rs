@@ -139,7 +139,13 @@ fn tier(cluster: &Cluster, component: Component) -> Option<Value> {
         None => json!({"name": "tier", "emptyDir": {"sizeLimit": tier.size}}),
     };
     let mounts = [json!({"name": "tier", "mountPath": TIER_PATH})];
-    let container = json!({"name": component.name(), "volumeMounts": mounts});
+    let mut container = json!({"name": component.name(), "volumeMounts": mounts});
+    // The scheduler ignores `sizeLimit`. A request above the user's own limit would be invalid.
+    let resources = &self::container(cluster, component)["resources"];
+    let is_unset = |kind: &str| resources[kind]["ephemeral-storage"].is_null();
+    if tier.class_name.is_none() && is_unset("requests") && is_unset("limits") {
+        container["resources"] = json!({"requests": {"ephemeral-storage": tier.size}});
+    }
     Some(json!({"spec": {"containers": [container], "volumes": [volume]}}))
 }
 
@@ -275,6 +281,11 @@ mod tests {
         let claimed = template(json!({"size": "10G", "className": "ssd"}), Component::Node);
         let claim = &volume(&claimed).unwrap()["ephemeral"]["volumeClaimTemplate"];
         assert_eq!(claim["spec"]["storageClassName"], "ssd");
+        for (template, request) in [(&local, json!("10G")), (&claimed, Value::Null)] {
+            let resources = &template["spec"]["containers"][0]["resources"];
+            assert_eq!(resources["requests"]["ephemeral-storage"], request);
+            assert_eq!(resources["limits"], limits);
+        }
         assert_eq!(volume(&template(json!({"size": "10G"}), Component::Sentinel)), None);
         assert_eq!(volume(&template(json!({"size": ""}), Component::Node)), None);
 

@@ -79,7 +79,12 @@ spec:
                   - -c
                   - exec slotward cluster ok-to-stop "$POD_NAME.{{ $domain }}:{{ .port }}" --wait-s {{ $wait }} --cluster localhost:{{ .port }}{{ include "slotward.toolOptions" $ }}
           {{- end }}
-          resources: {{- toYaml .resources | nindent 12 }}
+          {{- $resources := deepCopy (.resources | default dict) }}
+          {{- /* The scheduler ignores sizeLimit. A request above the user's own limit would be invalid. */}}
+          {{- if and $hasTier (not $.Values.tier.className) (not (hasKey ($resources.limits | default dict) "ephemeral-storage")) }}
+          {{- $_ := set $resources "requests" (merge ($resources.requests | default dict) (dict "ephemeral-storage" $.Values.tier.size)) }}
+          {{- end }}
+          resources: {{- toYaml $resources | nindent 12 }}
           securityContext: {{- include "slotward.containerSecurity" $ | nindent 12 }}
           volumeMounts:
             - {name: data, mountPath: /data}
