@@ -10,6 +10,7 @@ import pytest
 from support import harness, tier
 from support.command_table import DEBUG, Client, scripts
 from support.harness import eventually, run_binary
+from support.modules import probe
 from support.resp import Error
 from support.tier import OFFLOAD_ALL, tier_info, tiered, value
 from support.values import VOLATILE_FIELDS, answers, fill
@@ -96,6 +97,30 @@ def test_no_read_blocks_a_worker_and_metadata_needs_no_read(start_node):
         assert not any(isinstance(reply, Error) for reply in client.pipeline(commands))
         after = tier_info(node)
         assert [after[name] - before[name] for name in ("reads", "blocking_reads")] == [reads, 0], commands
+
+
+def test_the_keys_of_sort_patterns_and_modules_block_no_worker(start_node):
+    node = start_node(*DEBUG, *OFFLOAD_ALL, "--loadmodule", probe())
+    client = Client(node)
+    on_disk(node, client)
+    for command, expected in [
+        (["SORT", "ids", "BY", "weight:*", "LIMIT", 0, 2, "GET", "item:*->name"], [b"name 29", b"name 28"]),
+        (["SORT_RO", "ids", "BY", "nothing", "DESC", "LIMIT", 1, 1, "GET", "item:*->name"], [b"name 28"]),
+        (["P.INCR", "weight:1", "weight:2", "weight:3"], -2),
+        (["P.CALL", "v", "HGET", "item:7", "name"], [0, 6, b"name 7"]),
+    ]:
+        script = ["EVAL", "return redis.call(unpack(ARGV))", 0, *command]
+        transaction = [["MULTI"], command, ["EXEC"]]
+        for commands, reply in ([command], expected), ([script], expected), (transaction, [expected]):
+            client.check("DEL", "ids")
+            for n in range(30):
+                client.pipeline([["RPUSH", "ids", n], ["SET", f"weight:{n}", f"-{n}.5"],
+                                 ["HSET", f"item:{n}", "name", f"name {n}"]])
+            on_disk(node, client)
+            before = tier_info(node)
+            assert client.pipeline(commands)[-1] == reply
+            after = tier_info(node)
+            assert after["reads"] > before["reads"] and after["blocking_reads"] == 0, commands
 
 
 def test_moving_a_value_disturbs_no_watch_subscriber_or_scan(start_node):

@@ -1,5 +1,7 @@
 """Tiers that are full, and whose disks are slow, hang, fail or return wrong bytes."""
 
+import resource
+
 import pytest
 
 from support import harness, proxy, tier
@@ -71,19 +73,22 @@ def test_a_large_read_evicts_nothing(start_faulty):
 
 def test_values_that_cannot_be_offloaded_do_not_evict_those_that_are(start_node):
     node = start_node(*tiered(24, "--maxmemory-policy", "allkeys-lru"))
-    client = tier.fill(node, 2000)
+    client = tier.fill(node, 400, size=100_000)
+    numbers = tier.offloaded(node, range(400))
     for number in range(10):
         client.check("SETRANGE", f"large:{number}", 4_500_000, "x")
     eventually(lambda: node.info("stats")["evicted_keys"] > 3, "eviction")
-    tier.check(client, range(2000))
+    assert len(numbers) > 100
+    tier.check(client, numbers, size=100_000)
 
 
 def test_a_cache_takes_writes_while_a_snapshot_holds_the_tier(start_node):
-    node = start_node(*tiered(24, "--tier-size", "32mb", "--maxmemory-policy", "allkeys-lru"))
-    client = tier.fill(node, 11_000)
+    # With more values in memory, their copies for the slow snapshot would throttle the writer.
+    node = start_node(*tiered(12, "--tier-size", "32mb", "--maxmemory-policy", "allkeys-lru"))
+    client = tier.fill(node, 8000)
     client.check("CONFIG", "SET", "rdb-key-save-delay", 100_000)
     client.check("BGSAVE")
-    client.pipeline([["DEL", f"key:{n}"] for n in range(11_000)])
+    client.pipeline([["DEL", f"key:{n}"] for n in range(8000)])
     assert tier.write(client, range(20_000, 29_000)) == [] and tier_info(node)["status"] != "stalled"
 
 
@@ -114,6 +119,15 @@ def test_a_broken_disk_refuses_writes_and_loses_nothing(start_faulty, fault):
     eventually(lambda: tier_info(node)["status"] == "ok", "the recovery")
     eventually(lambda: node.info("persistence")["slotward_disk_status"] == "ok", "the verdict")
     tier.check(client, [*range(KEYS), *(n for n in range(20_000, 23_000) if n not in refused)])
+
+
+def test_a_cache_that_cannot_write_brings_back_no_more_values(start_node):
+    node = start_node(*tiered(24, "--maxmemory-policy", "allkeys-lru"))
+    client = Client(node)
+    client.pipeline([["RPUSH", n, tier.value(n, 3000), 1] for n in range(14_000)])
+    resource.prlimit(node.pid, resource.RLIMIT_FSIZE, (MIB, MIB))
+    client.pipeline([["RPOP", n] for n in range(14_000)])
+    assert node.info("memory")["used_memory"] < 34 * MIB
 
 
 def test_a_node_stops_beside_a_hung_disk(start_faulty):

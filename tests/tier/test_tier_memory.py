@@ -77,8 +77,7 @@ def test_large_values_are_offloaded_although_small_ones_have_exhausted_the_tier(
     node = start_node(*tiered(48, "--maxmemory-policy", "allkeys-lru"))
     while (used := node.info("memory")["used_memory"]) < 0.91 * 48 * MIB:
         node.call("DEBUG", "POPULATE", 2000, used, 100)
-    node.call("SET", "first", value(0))
-    eventually(lambda: tier_info(node)["keys"], "the file to have space")
+    eventually(lambda: node.call("SET", "first", value(0)) and tier_info(node)["keys"], "the file to have space")
     eventually(lambda: tier_info(node)["status"] == "exhausted", "the verdict")
     client = tier.fill(node, 600, size=50_000)
     assert node.info("stats")["evicted_keys"] == 0
@@ -114,3 +113,13 @@ def test_a_stalled_full_sync_takes_no_memory_from_the_masters_keys(start_node):
         client.check("SET", "small", 1)
         time.sleep(0.05)
     assert tier_info(node)["keys"] < offloaded + 300
+
+
+def test_a_full_sync_replaces_data_that_fill_most_of_the_tier(start_node):
+    options = tiered(16, "--tier-size", "96mb", "--rdbcompression", "no", "--repl-diskless-sync-delay", 0)
+    master, replica = start_node(*options), start_node(*options)
+    tier.fill(master, 1500, size=50_000)
+    assert tier.write(Client(replica), range(1500), 50_000, b"old:") == []
+    replica.call("REPLICAOF", HOST, master.port)
+    tier.wait_same(master, replica)
+    assert peak_mib(replica) < 40

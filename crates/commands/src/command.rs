@@ -1,5 +1,6 @@
 //! The command table's entry type.
 
+use slotward_keyspace::ValueRef;
 use slotward_resp::Args;
 
 use crate::access_scope::AccessScope;
@@ -82,6 +83,18 @@ pub enum ValueUse {
     Never,
     /// With some arguments.
     If(fn(Args<'_>) -> bool),
+    /// Always, and also those of other keys. The function asks for all that it can derive so far.
+    Derived(fn(Args<'_>, &mut dyn ValueProbe)),
+}
+
+/// Learns which values a command will read, so that they can be fetched from the disk first.
+pub trait ValueProbe {
+    /// Announces a read of the key.
+    fn announce(&mut self, key: &[u8]);
+
+    /// Announces a read of the key, and shows its value to `visit` if it exists. Returns `false` if
+    /// the value is not available yet.
+    fn read(&mut self, key: &[u8], visit: &mut dyn FnMut(ValueRef<'_>)) -> bool;
 }
 
 /// How a node command behaves inside a script or a module's command.
@@ -131,7 +144,7 @@ impl Command {
     #[inline]
     pub fn needs_values(&self, argv: Args<'_>) -> bool {
         match self.value_use {
-            ValueUse::Always => true,
+            ValueUse::Always | ValueUse::Derived(_) => true,
             ValueUse::Never => false,
             ValueUse::If(applies) => applies(argv),
         }

@@ -70,7 +70,9 @@ pub use blocking::WaitFor;
 pub use call::{Call, IndirectAccess};
 pub use changes::{Changes, KeyChange};
 pub use command::Nesting;
-pub use command::{ACL_CATEGORIES, Arity, Command, Deprecated, Flags, Group, Run, ValueUse};
+pub use command::{
+    ACL_CATEGORIES, Arity, Command, Deprecated, Flags, Group, Run, ValueProbe, ValueUse,
+};
 pub use digest::{
     Digest, DigestScope, digest_content, digest_entry, digest_slot, digest_table, digest_value,
 };

@@ -10,11 +10,11 @@ use crate::access_scope::AccessScope;
 use crate::active::Merge;
 use crate::arg::Arg;
 use crate::call::Call;
-use crate::command::{Arity, Command, Flags, Run};
+use crate::command::{Arity, Command, Flags, Run, ValueProbe, ValueUse};
 use crate::effects::EventClass;
 use crate::error::CmdError;
 use crate::keys::{Access, KeySpec};
-use crate::number::parse_double;
+use crate::number::{parse_double, parse_integer};
 
 const BY: Arg = Arg::pattern("by-pattern").key_spec(1).token("BY").optional();
 const LIMIT: Arg =
@@ -37,6 +37,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             KeySpec::computed(store_key, Access::OVERWRITE),
         ],
         scope: AccessScope::any_key(key_pattern_option),
+        value_use: ValueUse::Derived(probe_patterns),
         args: &[
             Arg::key("key"),
             BY,
@@ -68,6 +69,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         categories: &["-keyspace", "set", "sortedset", "list", "dangerous"],
         keys: &[KeySpec::at(1, Access::READ), KeySpec::unknown(Access::READ)],
         scope: AccessScope::any_key(key_pattern_option),
+        value_use: ValueUse::Derived(probe_patterns),
         args: &[Arg::key("key"), BY, LIMIT, GET, ORDER, ALPHA],
         since: "7.0.0",
         summary: "Returns the elements of a list, set or sorted set in order.",
@@ -130,29 +132,29 @@ struct Options<'a> {
 }
 
 impl<'a> Options<'a> {
-    fn parse(call: &Call<'a>, may_store: bool) -> Result<Self, CmdError> {
+    fn parse(argv: Args<'a>, may_store: bool) -> Result<Self, CmdError> {
+        let int = |index: usize| parse_integer(&argv[index]).ok_or(CmdError::NotAnInteger);
         let mut options = Options::default();
         let mut index = 2;
-        while index < call.argv.len() {
-            let remaining = call.argv.len() - index - 1;
-            match call.arg(index).to_ascii_uppercase().as_slice() {
+        while index < argv.len() {
+            let remaining = argv.len() - index - 1;
+            match argv[index].to_ascii_uppercase().as_slice() {
                 b"ASC" => options.descending = false,
                 b"DESC" => options.descending = true,
                 b"ALPHA" => options.alpha = true,
                 b"LIMIT" if remaining >= 2 => {
-                    options.limit = Some((call.int(index + 1)?, call.int(index + 2)?));
+                    options.limit = Some((int(index + 1)?, int(index + 2)?));
                     index += 2;
                 }
                 b"BY" if remaining >= 1 => {
-                    options.by = call.argv.get(index + 1);
+                    options.by = argv.get(index + 1);
                     index += 1;
                 }
                 b"GET" if remaining >= 1 => {
-                    options.get.extend(call.argv.get(index + 1));
+                    options.get.extend(argv.get(index + 1));
                     index += 1;
                 }
                 b"STORE" if remaining >= 1 && may_store => {
-                    call.effects.elements.check(Merge::SinceV2, || "SORT with STORE".to_owned())?;
                     options.store = Some(index + 1);
                     index += 1;
                 }
@@ -179,12 +181,15 @@ impl<'a> Options<'a> {
 }
 
 fn sort(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let options = Options::parse(call, true)?;
+    let options = Options::parse(call.argv, true)?;
+    if options.store.is_some() {
+        call.effects.elements.check(Merge::SinceV2, || "SORT with STORE".to_owned())?;
+    }
     sort_by(call, &options)
 }
 
 fn sort_ro(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let options = Options::parse(call, false)?;
+    let options = Options::parse(call.argv, false)?;
     sort_by(call, &options)
 }
 
@@ -211,7 +216,15 @@ fn sort_by(call: &mut Call<'_>, options: &Options<'_>) -> Result<(), CmdError> {
             elements.reverse();
         }
     } else {
-        sort_elements(call, &key, options, &mut elements)?;
+        let mut bytes = 0;
+        sort_elements(options, &mut elements, &mut |pattern, element| {
+            let text = lookup(call, &key, pattern, element, "BY")?;
+            if options.alpha {
+                bytes += text.as_ref().map_or(0, Vec::len);
+                call.settings.memory_limit.check(bytes)?;
+            }
+            Ok(text)
+        })?;
     }
     // The result depends on keys whose slots must be locked first.
     if call.effects.needs_more_slots() {
@@ -279,23 +292,19 @@ enum Weight {
     Text(Option<Vec<u8>>),
 }
 
+/// Resolves a pattern for an element.
+type Resolve<'a> = dyn FnMut(&[u8], &[u8]) -> Result<Option<Vec<u8>>, CmdError> + 'a;
+
 fn sort_elements(
-    call: &mut Call<'_>,
-    key: &Key<'_>,
     options: &Options<'_>,
     elements: &mut Vec<Vec<u8>>,
+    resolve: &mut Resolve<'_>,
 ) -> Result<(), CmdError> {
     let mut weighted = Vec::with_capacity(elements.len());
-    let mut bytes = 0;
     for element in elements.drain(..) {
-        let text = match options.by {
-            Some(pattern) => lookup(call, key, pattern, &element, "BY")?,
-            None => Some(element.clone()),
-        };
+        let text = resolve(options.by.unwrap_or(b"#"), &element)?;
         let weight =
             if options.alpha {
-                bytes += text.as_ref().map_or(0, Vec::len);
-                call.settings.memory_limit.check(bytes)?;
                 Weight::Text(text)
             } else {
                 let number = text.map_or(Some(0.0), |text| parse_weight(&text));
@@ -366,13 +375,7 @@ fn lookup(
     if pattern == b"#" {
         return Ok(Some(element.to_vec()));
     }
-    let Some(star) = pattern.iter().position(|byte| *byte == b'*') else { return Ok(None) };
-    let arrow = pattern[star + 1..].windows(2).position(|pair| pair == b"->");
-    let (tail, field) = match arrow.map(|at| star + 1 + at) {
-        Some(at) if at + 2 < pattern.len() => (&pattern[star + 1..at], Some(&pattern[at + 2..])),
-        _ => (&pattern[star + 1..], None),
-    };
-    let name = [&pattern[..star], element, tail].concat();
+    let Some((name, field)) = derive_key(pattern, element) else { return Ok(None) };
     let key = call.db.key(&name);
     if !call.settings.cluster_enabled && !call.db.holds(key.slot) {
         call.effects.need_slot(key.slot);
@@ -395,6 +398,67 @@ fn lookup(
             hash.and_then(|hash| hash.get(field)).map(Item::to_vec)
         }
     })
+}
+
+/// The key and the hash field that a pattern names for an element, if it has a `*`.
+fn derive_key<'p>(pattern: &'p [u8], element: &[u8]) -> Option<(Vec<u8>, Option<&'p [u8]>)> {
+    let star = pattern.iter().position(|byte| *byte == b'*')?;
+    let arrow = pattern[star + 1..].windows(2).position(|pair| pair == b"->");
+    let (tail, field) = match arrow.map(|at| star + 1 + at) {
+        Some(at) if at + 2 < pattern.len() => (&pattern[star + 1..at], Some(&pattern[at + 2..])),
+        _ => (&pattern[star + 1..], None),
+    };
+    Some(([&pattern[..star], element, tail].concat(), field))
+}
+
+/// Finds the keys that the patterns will read. With `LIMIT`, that takes the order, and so the weights.
+fn probe_patterns(argv: Args<'_>, probe: &mut dyn ValueProbe) {
+    /// Limit the time and memory of a probe.
+    const KEYS_MAX: usize = 1 << 18;
+    const WEIGHT_BYTES_MAX: usize = 128;
+    let (Ok(options), Some(_)) = (Options::parse(argv, true), key_pattern_option(argv)) else {
+        return;
+    };
+    let mut found = Vec::new();
+    probe.read(&argv[1], &mut |source| {
+        let len = source_len(Some(source)).map_or(0, |(len, _)| len);
+        let wanted = options.range(len);
+        let copied = match (options.is_unsorted(), options.descending) {
+            (false, _) => 0..len,
+            (true, false) => wanted,
+            (true, true) => len - wanted.end..len - wanted.start,
+        };
+        if copied.len() <= KEYS_MAX {
+            found = elements(Some(source), copied);
+        }
+    });
+    let mut wanted = 0..found.len();
+    if !options.is_unsorted() {
+        let mut has_weights = true;
+        let sorted = sort_elements(&options, &mut found, &mut |pattern, element| {
+            let Some((name, field)) = derive_key(pattern, element) else {
+                return Ok(Some(element.to_vec()));
+            };
+            let mut text = None;
+            has_weights &= probe.read(&name, &mut |value| {
+                text = match (value, field) {
+                    (ValueRef::String(string), None) => Some(string.to_vec()),
+                    (ValueRef::Hash(hash), Some(field)) => hash.get(field).map(Item::to_vec),
+                    _ => None,
+                };
+            });
+            Ok(text.map(|text| text[..text.len().min(WEIGHT_BYTES_MAX)].to_vec()))
+        });
+        if sorted.is_err() || !has_weights {
+            return;
+        }
+        wanted = options.range(found.len());
+    }
+    for element in found[wanted].iter().take(KEYS_MAX / options.get.len().max(1)) {
+        for (name, _) in options.get.iter().filter_map(|pattern| derive_key(pattern, element)) {
+            probe.announce(&name);
+        }
+    }
 }
 
 fn store(call: &mut Call<'_>, index: usize, output: &[Option<Vec<u8>>]) {

@@ -487,8 +487,8 @@ impl<'a> EntryView<'a> {
 
     /// Heap bytes outside the entry's own allocation.
     fn heap_bytes(self) -> usize {
-        if self.is_offloaded() {
-            return 0;
+        if let Some(record) = self.record() {
+            return record.heap_bytes();
         }
         match self.value() {
             ValueRef::String(_) if self.kind_code() == BUFFER => {

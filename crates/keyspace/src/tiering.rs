@@ -12,8 +12,6 @@ use crate::value::{Encoding, EncodingLimits, EntryRef, Kind, Str, StrBuf, Value,
 
 /// Rebuilding a table with more elements would hold its slot for too long.
 const ELEMENTS_MAX: usize = 2047;
-/// A key that expires this soon is not worth a write.
-const TTL_MS_MIN: i64 = 10_000;
 
 /// Whether memory has room for more values.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -45,8 +43,8 @@ pub trait Tiering: Send + Sync {
     /// The state of memory.
     fn free_memory(&self) -> FreeMemory;
 
-    /// Whether a read should bring this key's value back into memory.
-    fn should_promote(&self, key: &SampledKey<'_>) -> bool;
+    /// Whether a read should bring the value of the key with this hash back into memory.
+    fn should_promote(&self, key: &SampledKey<'_>, hash: u64) -> bool;
 }
 
 /// What an entry remembers about its offloaded value.
@@ -141,14 +139,13 @@ impl SizeRange {
 }
 
 /// The index of the entry's form, if its value may be offloaded.
-pub(crate) fn eligible_form(entry: EntryView<'_>, sizes: SizeRange, now: UnixMillis) -> Option<u8> {
+pub(crate) fn eligible_form(entry: EntryView<'_>, sizes: SizeRange) -> Option<u8> {
     // Offloading a value that a snapshot has borrowed would free nothing.
     if entry.is_offloaded() || entry.is_integer() || entry.is_borrowed() {
         return None;
     }
     let value = entry.value();
     let is_eligible = (sizes.min..=sizes.max).contains(&value.content_bytes())
-        && entry.expires_at().is_none_or(|at| at.0.saturating_sub(now.0) > TTL_MS_MIN)
         && value.as_expiring().is_none_or(|members| {
             members.member_count() <= ELEMENTS_MAX && members.next_expiry().is_none()
         });

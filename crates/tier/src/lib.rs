@@ -7,11 +7,16 @@
 //! **Invariants:** a record can be read for as long as anything refers to it, from its write buffer
 //! until the device has accepted that. A read returns what was appended, or does not return.
 
+mod bases;
 mod device;
 mod format;
+mod heat;
 #[cfg(any(test, feature = "mock"))]
 pub mod mock;
+mod patch;
+mod plants;
 mod prefetch;
+mod retained;
 mod scan;
 mod segment;
 mod space;
@@ -21,7 +26,9 @@ mod tests;
 
 pub use device::{AUTH_TAG_BYTES, Cipher, Device, NONCE_BYTES, PAGE_BYTES};
 pub use format::Item;
+pub use heat::{HEAT_MAX, Heat};
 pub use prefetch::{AsyncRead, Prefetch, ReadRequest};
+pub use retained::{Retained, SegmentCopy};
 pub use scan::{Selection, Victim};
 pub use segment::{Location, Record};
 pub use store::{AppendError, Garbage, Geometry, Purpose, Store, Usage};

@@ -35,7 +35,9 @@ impl MockDevice {
     pub fn store(self: &Arc<Self>, segments: u64) -> Store {
         let geometry =
             Geometry { segment_bytes: 64 << 10, block_bytes: 8 << 10, queued_bytes_max: 32 << 10 };
-        Store::new(self.clone(), Box::new(MockCipher), geometry, segments * (64 << 10))
+        let store = Store::new(self.clone(), Box::new(MockCipher), geometry, segments * (64 << 10));
+        store.set_memory_bytes(1 << 20);
+        store
     }
 
     fn check(&self, buffer: &[u8], position: u64, alignment: usize) -> io::Result<Range<usize>> {

@@ -1,6 +1,6 @@
 //! Reads a record ahead of its use, without blocking its user.
 //!
-//! The result stays with its segment while anyone holds a [`Prefetch`], and [`Location::read`] finds
+//! The result stays with its segment while anyone holds a [`Prefetch`], and [`crate::Record::read`] finds
 //! it there. A location never has other contents, so a prefetched value cannot be out of date: a key
 //! that has changed meanwhile no longer leads to it.
 
@@ -13,6 +13,7 @@ use std::task::{Context, Poll, Waker};
 use parking_lot::Mutex;
 
 use crate::device::AlignedBuffer;
+use crate::plants::{Plant, planted};
 use crate::segment::Location;
 
 /// One read, shared by all who need the record.
@@ -57,7 +58,7 @@ impl Drop for Read {
 pub struct Prefetch(Arc<Read>);
 
 impl Prefetch {
-    /// Whether [`Location::read`] would not block.
+    /// Whether [`crate::Record::read`] would not block.
     pub fn is_done(&self) -> bool {
         self.record().is_some()
     }
@@ -124,7 +125,10 @@ impl AsyncRead {
 
     /// Ends the attempt. If it has failed, the device's threads try again, and judge the disk.
     pub fn finish(self, is_filled: bool) {
-        if is_filled {
+        // A segment that has been moved may have lost its range during the read.
+        let is_moved =
+            self.read.location.segment.copy.get().is_some() && !planted(Plant::TrustsFreedRange);
+        if is_filled && !is_moved {
             self.read.publish(self.read.location.open_in(&self.buffer, self.start));
         } else {
             self.read.submit();

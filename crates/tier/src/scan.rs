@@ -13,6 +13,8 @@ use slotward_types::UnixMillis;
 
 use crate::device::{AlignedBuffer, PAGE_BYTES};
 use crate::format::{self, Item, LENGTH_BYTES, UNIT_BYTES};
+use crate::patch::Patch;
+use crate::plants::{Plant, planted};
 use crate::segment::{Location, Record, Segment};
 
 /// The size of a sequential read.
@@ -92,8 +94,16 @@ struct Marks {
     segment: Arc<Segment>,
     /// For each database, the offsets in units.
     by_db: BTreeMap<u16, RoaringBitmap>,
-    /// The expiry times that differ from those on disk, by offset.
-    new_expiries: BTreeMap<u32, Option<UnixMillis>>,
+    /// The expiry times that differ from those on disk, by offset and database.
+    new_expiries: BTreeMap<(u32, u16), Option<UnixMillis>>,
+    /// The forms and patches of changed values, likewise.
+    patches: BTreeMap<(u32, u16), (u8, Arc<Patch>)>,
+}
+
+impl Drop for Marks {
+    fn drop(&mut self) {
+        self.segment.selections.fetch_sub(1, Ordering::Relaxed);
+    }
 }
 
 /// Records to read later. It keeps them readable, at about two bytes of memory each.
@@ -103,14 +113,15 @@ pub struct Selection(BTreeMap<u64, Marks>);
 impl Selection {
     /// Adds the record of a key in database `db` that has this expiry time.
     pub fn add(&mut self, record: &Record, db: u16, expires_at: Option<UnixMillis>) {
-        let marks = self.0.entry(record.segment.id).or_insert_with(|| Marks {
-            segment: record.segment.clone(),
-            by_db: BTreeMap::new(),
-            new_expiries: BTreeMap::new(),
-        });
+        let marks = self.0.entry(record.segment.id).or_insert_with(|| Marks::new(&record.segment));
         marks.by_db.entry(db).or_default().insert(record.offset / UNIT_BYTES as u32);
-        if record.has_new_expiry {
-            marks.new_expiries.insert(record.offset, expires_at);
+        if record.has_new_expiry() {
+            marks.new_expiries.insert((record.offset, db), expires_at);
+        }
+        if let Some(patch) = record.patch()
+            && !planted(Plant::SnapshotIgnoresPatch)
+        {
+            marks.patches.insert((record.offset, db), (record.form(), patch));
         }
     }
 
@@ -161,33 +172,34 @@ fn read_segments<E>(
 #[derive(Default)]
 struct Batch {
     bytes: Vec<u8>,
-    records: Vec<BatchRecord>,
-}
-
-struct BatchRecord {
-    range: Range<usize>,
-    db: u16,
-    expires_at: Option<UnixMillis>,
+    /// The database of each record, and where it is.
+    records: Vec<(u16, Range<usize>)>,
 }
 
 impl Batch {
-    fn add(&mut self, record: &[u8], db: u16, expires_at: Option<UnixMillis>) {
+    fn add(&mut self, db: u16, item: Item<'_>) {
         let start = self.bytes.len();
-        self.bytes.extend_from_slice(record);
-        self.records.push(BatchRecord { range: start..self.bytes.len(), db, expires_at });
+        item.encode(&mut self.bytes);
+        self.records.push((db, start..self.bytes.len()));
     }
 
     fn show<E>(self, visit: &mut impl FnMut(u16, Item<'_>) -> Result<(), E>) -> Result<(), E> {
-        for record in self.records {
-            let mut item = Item::decode(&self.bytes[record.range]);
-            item.expires_at = record.expires_at;
-            visit(record.db, item)?;
-        }
-        Ok(())
+        let mut records = self.records.into_iter();
+        records.try_for_each(|(db, range)| visit(db, Item::decode(&self.bytes[range])))
     }
 }
 
 impl Marks {
+    fn new(segment: &Arc<Segment>) -> Marks {
+        segment.selections.fetch_add(1, Ordering::Relaxed);
+        Marks {
+            segment: segment.clone(),
+            by_db: BTreeMap::new(),
+            new_expiries: BTreeMap::new(),
+            patches: BTreeMap::new(),
+        }
+    }
+
     fn read<E>(self, emit: &mut impl FnMut(Batch) -> Result<(), E>) -> Result<(), E> {
         let mut records = Vec::new();
         for (db, units) in &self.by_db {
@@ -197,23 +209,32 @@ impl Marks {
         let mut window = Window::new(&self.segment);
         let mut batch = Batch::default();
         for (index, &(offset, db)) in records.iter().enumerate() {
+            // Equal keys of two databases can use one record in turn. The window has decrypted it.
+            if index > 0 && records[index - 1].0 == offset {
+                window = Window::new(&self.segment);
+            }
             let buffered = self.segment.read_buffered(offset);
             let record = match &buffered {
                 Some(record) => Some(record.as_slice()),
                 None => window.record(offset, || run_end(&records[index..])),
             };
             let Some(record) = record else { self.segment.fail_damaged(offset) };
-            let expires_at = match self.new_expiries.get(&offset) {
-                Some(expires_at) => *expires_at,
-                None => Item::decode(record).expires_at,
-            };
+            let mut item = Item::decode(record);
+            if let Some(expires_at) = self.new_expiries.get(&(offset, db)) {
+                item.expires_at = *expires_at;
+            }
+            let patched;
+            if let Some((form, patch)) = self.patches.get(&(offset, db)) {
+                patched = patch.apply(item.value);
+                item = Item { form: *form, value: &patched, ..item };
+            }
             if !batch.records.is_empty() && batch.bytes.len() + record.len() > BATCH_BYTES {
                 emit(mem::take(&mut batch))?;
             }
             if batch.records.is_empty() {
                 batch.bytes.reserve(BATCH_BYTES);
             }
-            batch.add(record, db, expires_at);
+            batch.add(db, item);
         }
         emit(batch)
     }

@@ -1,14 +1,18 @@
 //! Segments, and the handles that keep them alive.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
-use std::sync::{Arc, Weak};
+use std::io;
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock, Weak};
 
 use parking_lot::Mutex;
 
 use crate::device::AlignedBuffer;
 use crate::format::{self, Item, UNIT_BYTES};
+use crate::patch::Patch;
+use crate::plants::{Plant, planted};
 use crate::prefetch::Read;
+use crate::retained::SegmentCopy;
 use crate::store::Shared;
 
 /// Attempts at a read before its value counts as lost.
@@ -37,6 +41,14 @@ pub(crate) struct Segment {
     pub(crate) unwritten: Mutex<VecDeque<Block>>,
     /// The records that are prefetched, by offset.
     pub(crate) reads: Mutex<BTreeMap<u32, Weak<Read>>>,
+    /// The patches of its records, by offset, with the records' sizes in units.
+    pub(crate) patches: Mutex<BTreeMap<u32, (u16, Arc<Patch>)>>,
+    /// Whether it is being compacted or moved.
+    pub(crate) is_retiring: AtomicBool,
+    /// The number of snapshots that have yet to read it.
+    pub(crate) selections: AtomicU32,
+    /// Its bytes, if they have been moved out of the file.
+    pub(crate) copy: OnceLock<Arc<dyn SegmentCopy>>,
 }
 
 impl Segment {
@@ -51,6 +63,10 @@ impl Segment {
             written_end: AtomicU32::new(0),
             unwritten: Mutex::default(),
             reads: Mutex::default(),
+            patches: Mutex::default(),
+            is_retiring: AtomicBool::new(false),
+            selections: AtomicU32::new(0),
+            copy: OnceLock::new(),
         }
     }
 
@@ -81,7 +97,7 @@ impl Segment {
         let (mut buffer, start) = self.begin_read(offset, len);
         let position = self.position + u64::from(start);
         let mut attempts = 1;
-        while let Err(error) = device.read_at(&mut buffer, position) {
+        while let Err(error) = self.read_at(&mut buffer, start) {
             if attempts == READ_ATTEMPTS {
                 device.fail(&format!("the read at byte {position} failed: {error}"));
             }
@@ -90,9 +106,25 @@ impl Segment {
         (buffer, start)
     }
 
+    fn read_at(&self, buffer: &mut [u8], offset: u32) -> io::Result<()> {
+        if self.copy.get().is_none() {
+            self.shared.device.read_at(buffer, self.position + u64::from(offset))?;
+        }
+        // If the segment was moved during that read, its range may hold other bytes by now.
+        self.copy.get().map_or(Ok(()), |copy| copy.read_at(buffer, offset))
+    }
+
+    /// Makes its range of the file available to other segments.
+    pub(crate) fn free_range(&self) {
+        self.shared.space.lock().give_back(self.position);
+        self.shared.device.wake_writer();
+    }
+
     /// Decrypts the record at `offset` in place.
     pub(crate) fn open(&self, offset: u32, record: &mut [u8]) {
-        if !format::open(&*self.shared.cipher, self.id, offset, record) {
+        if !format::open(&*self.shared.cipher, self.id, offset, record)
+            && !planted(Plant::IgnoresDamage)
+        {
             self.fail_damaged(offset);
         }
     }
@@ -105,8 +137,9 @@ impl Segment {
 
 impl Drop for Segment {
     fn drop(&mut self) {
-        self.shared.space.lock().give_back(self.position);
-        self.shared.device.wake_writer();
+        if self.copy.get().is_none() {
+            self.free_range();
+        }
     }
 }
 
@@ -135,9 +168,14 @@ impl Location {
         (self.segment.id, self.offset)
     }
 
-    /// Shows the record's contents to `visit`. Blocks on the disk, unless the record is
-    /// [prefetched](Location::prefetch) or not written yet.
-    pub fn read<R>(&self, visit: impl FnOnce(Item<'_>) -> R) -> R {
+    /// Shows what the disk has to `visit`, for a thread that may block.
+    pub fn read_stored<R>(&self, visit: impl FnOnce(Item<'_>) -> R) -> R {
+        let buffered = self.segment.read_buffered(self.offset);
+        visit(Item::decode(&buffered.unwrap_or_else(|| self.read_from_disk())))
+    }
+
+    /// Like [`Location::read_stored`], for a thread that should have prefetched the record.
+    pub(crate) fn read<R>(&self, visit: impl FnOnce(Item<'_>) -> R) -> R {
         if let Some(prefetch) = self.find_prefetch()
             && let Some(record) = prefetch.record()
         {
@@ -178,8 +216,13 @@ pub struct Record {
     pub(crate) offset: u32,
     units: u16,
     form: u8,
-    pub(crate) has_new_expiry: bool,
+    flags: u8,
 }
+
+/// The expiry time on disk is out of date.
+const HAS_NEW_EXPIRY: u8 = 1;
+/// The segment has a patch for the value on disk.
+const HAS_PATCH: u8 = 2;
 
 // Each offloaded key has one in memory.
 const _: () = assert!(size_of::<Record>() == 16);
@@ -188,12 +231,50 @@ impl Record {
     pub(crate) fn new(segment: Arc<Segment>, offset: u32, item: &Item<'_>) -> Record {
         let bytes = item.record_bytes();
         let units = u16::try_from(bytes / UNIT_BYTES).expect("the size was checked");
+        segment.appended_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
+        Record::at(Location { segment, offset, units, form: item.form })
+    }
+
+    /// Claims a location that no other record refers to.
+    pub(crate) fn at(location: Location) -> Record {
+        let bytes = location.bytes() as u64;
+        let Location { segment, offset, units, form } = location;
         let counters = &segment.shared.counters;
         counters.records.fetch_add(1, Ordering::Relaxed);
-        counters.live_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
-        segment.appended_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
-        segment.live_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
-        Record { segment, offset, units, form: item.form, has_new_expiry: false }
+        counters.live_bytes.fetch_add(bytes, Ordering::Relaxed);
+        segment.live_bytes.fetch_add(bytes, Ordering::Relaxed);
+        Record { segment, offset, units, form, flags: 0 }
+    }
+
+    /// Shows its value and form to `visit`. Blocks on the disk, unless the record is
+    /// [prefetched](Location::prefetch) or not written yet.
+    pub fn read<R>(&self, visit: impl FnOnce(Item<'_>) -> R) -> R {
+        self.location().read(|stored| {
+            let patched = self.patch().map(|patch| patch.apply(stored.value));
+            let value = patched.as_deref().unwrap_or(stored.value);
+            visit(Item { form: self.form, value, ..stored })
+        })
+    }
+
+    pub(crate) fn patch(&self) -> Option<Arc<Patch>> {
+        (self.flags & HAS_PATCH != 0).then(|| self.segment.patches.lock()[&self.offset].1.clone())
+    }
+
+    pub(crate) fn set_patch(&mut self, patch: Arc<Patch>) {
+        let counters = &self.segment.shared.counters;
+        counters.patch_bytes.fetch_add(patch.memory() as u64, Ordering::Relaxed);
+        let other = self.segment.patches.lock().insert(self.offset, (self.units, patch));
+        assert!(other.is_none(), "a location has only one record");
+        self.flags |= HAS_PATCH;
+    }
+
+    /// The memory of its patch.
+    pub fn heap_bytes(&self) -> usize {
+        self.patch().map_or(0, |patch| patch.memory())
+    }
+
+    pub(crate) fn has_new_expiry(&self) -> bool {
+        self.flags & HAS_NEW_EXPIRY != 0
     }
 
     /// Where it is.
@@ -223,7 +304,7 @@ impl Record {
 
     /// Notes that the expiry time on disk is out of date.
     pub fn mark_new_expiry(&mut self) {
-        self.has_new_expiry = true;
+        self.flags |= HAS_NEW_EXPIRY;
     }
 }
 
@@ -231,6 +312,11 @@ impl Drop for Record {
     fn drop(&mut self) {
         let bytes = self.bytes() as u64;
         let counters = &self.segment.shared.counters;
+        if self.flags & HAS_PATCH != 0
+            && let Some((_, patch)) = self.segment.patches.lock().remove(&self.offset)
+        {
+            counters.patch_bytes.fetch_sub(patch.memory() as u64, Ordering::Relaxed);
+        }
         counters.records.fetch_sub(1, Ordering::Relaxed);
         counters.live_bytes.fetch_sub(bytes, Ordering::Relaxed);
         self.segment.live_bytes.fetch_sub(bytes, Ordering::Relaxed);

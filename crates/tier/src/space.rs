@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 
+use crate::plants::{Plant, planted};
 use crate::store::{AppendError, Purpose};
 
 /// Spare segments that only compaction may take.
@@ -21,6 +22,8 @@ pub(crate) enum SpaceChange {
 pub(crate) struct Space {
     segment_bytes: u64,
     pub(crate) capacity_bytes: u64,
+    /// The size to which the disk would let the file grow.
+    pub(crate) disk_bytes: u64,
     /// The size of all segments and spares.
     pub(crate) allocated_bytes: u64,
     /// Positions with disk space, but without a segment.
@@ -39,6 +42,7 @@ impl Space {
         Space {
             segment_bytes,
             capacity_bytes,
+            disk_bytes: u64::MAX,
             allocated_bytes: 0,
             spares: BTreeSet::new(),
             holes: BTreeSet::new(),
@@ -46,6 +50,11 @@ impl Space {
             is_disk_full: false,
             is_used: false,
         }
+    }
+
+    /// The size that both the capacity and the disk allow.
+    pub(crate) fn limit_bytes(&self) -> u64 {
+        self.capacity_bytes.min(self.disk_bytes)
     }
 
     fn may_grow(&self) -> bool {
@@ -56,6 +65,7 @@ impl Space {
     pub(crate) fn check(&self, purpose: Purpose) -> Result<(), AppendError> {
         let is_above_capacity = self.allocated_bytes > self.capacity_bytes;
         let has_spare = match purpose {
+            Purpose::Offload if planted(Plant::TakesLastSpare) => !self.spares.is_empty(),
             Purpose::Offload => self.spares.len() > RESERVED_FOR_COMPACTION && !is_above_capacity,
             Purpose::Compaction => !self.spares.is_empty(),
         };

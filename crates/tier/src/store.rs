@@ -7,8 +7,10 @@ use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 
+use crate::bases::Bases;
 use crate::device::{AlignedBuffer, Cipher, Device, PAGE_BYTES};
 use crate::format::{self, Item, UNIT_BYTES};
+use crate::plants::{Plant, planted};
 use crate::scan::Victim;
 use crate::segment::{Block, Record, Segment};
 use crate::space::{Space, SpaceChange};
@@ -18,6 +20,11 @@ use crate::space::{Space, SpaceChange};
 const GARBAGE_PERCENT: u64 = 50;
 /// The same in a full store. Each byte that is freed then costs up to four that are rewritten.
 const GARBAGE_PERCENT_WHEN_FULL: u64 = 20;
+/// The same in a store that is full before its usable size. Spares and the unused ends of segments
+/// take up to a fifth of a small store.
+const GARBAGE_PERCENT_WHEN_OWED: u64 = 5;
+/// The share of its size that a store can fill with records, whatever garbage it has.
+const USABLE_PERCENT: u64 = 75;
 
 /// The sizes that a store keeps for life.
 #[derive(Debug, Clone, Copy)]
@@ -113,6 +120,7 @@ pub(crate) struct Counters {
     pub(crate) read_bytes: AtomicU64,
     /// The memory of the records that have been prefetched.
     pub(crate) prefetched_bytes: AtomicU64,
+    pub(crate) patch_bytes: AtomicU64,
     written_bytes: AtomicU64,
     /// By [`Purpose`].
     appended_bytes: [AtomicU64; 2],
@@ -152,8 +160,11 @@ struct State {
 
 /// The store of one node.
 pub struct Store {
-    shared: Arc<Shared>,
+    pub(crate) shared: Arc<Shared>,
     state: Mutex<State>,
+    pub(crate) bases: Mutex<Bases>,
+    /// The node's memory, which limits bases and patches.
+    pub(crate) memory_bytes: AtomicU64,
 }
 
 impl Store {
@@ -166,7 +177,12 @@ impl Store {
     ) -> Store {
         let space = Mutex::new(Space::new(geometry.segment_bytes as u64, capacity_bytes));
         let shared = Shared { device, cipher, geometry, counters: Counters::default(), space };
-        Store { shared: Arc::new(shared), state: Mutex::default() }
+        Store {
+            shared: Arc::new(shared),
+            state: Mutex::default(),
+            bases: Mutex::default(),
+            memory_bytes: AtomicU64::new(0),
+        }
     }
 
     /// Its sizes.
@@ -178,6 +194,22 @@ impl Store {
     pub fn set_capacity(&self, bytes: u64) {
         self.shared.space.lock().capacity_bytes = bytes;
         self.shared.device.wake_writer();
+    }
+
+    /// Tells how much free space the disk has.
+    pub fn set_disk_free_bytes(&self, bytes: u64) {
+        let mut space = self.shared.space.lock();
+        space.disk_bytes = space.allocated_bytes.saturating_add(bytes);
+    }
+
+    /// Tells how much memory the node has.
+    pub fn set_memory_bytes(&self, bytes: u64) {
+        self.memory_bytes.store(bytes, Ordering::Relaxed);
+    }
+
+    /// The size of the records that the store can be relied on to hold.
+    pub fn usable_bytes(&self) -> u64 {
+        self.shared.space.lock().limit_bytes() / 100 * USABLE_PERCENT
     }
 
     /// The memory that the queued writes will free.
@@ -261,7 +293,7 @@ impl Store {
             let position = self.shared.space.lock().take(purpose);
             self.shared.device.wake_writer();
             let segment = Arc::new(Segment::new(state.next_id, position?, self.shared.clone()));
-            state.next_id += 1;
+            state.next_id += u64::from(!planted(Plant::ReusesSegmentId));
             *head = Some(Head { segment, end: 0, block_room: None });
         }
         let head = head.as_mut().expect("set above");
@@ -303,7 +335,10 @@ impl Store {
         };
         let Shared { device, cipher, counters, .. } = &*self.shared;
         format::seal_block(&**cipher, segment.id, offset, &mut buffer);
-        device.write_at(&buffer, segment.position + u64::from(offset))?;
+        let outcome = device.write_at(&buffer, segment.position + u64::from(offset));
+        if !planted(Plant::DropsFailedWrite) {
+            outcome?;
+        }
         // From here on, readers go to the disk.
         segment.written_end.store(offset + buffer.len() as u32, Ordering::Release);
         let block = segment.unwritten.lock().pop_front();
@@ -340,13 +375,32 @@ impl Store {
         }
     }
 
-    /// The closed segments with enough garbage, and their live bytes.
-    fn wasteful_segments(&self) -> Vec<(Arc<Segment>, u64)> {
-        let percent = if self.is_full() { GARBAGE_PERCENT_WHEN_FULL } else { GARBAGE_PERCENT };
+    /// The segments in the file that take no more records.
+    pub(crate) fn closed_segments(&self) -> Vec<Arc<Segment>> {
         let mut state = self.state.lock();
         state.closed.retain(|segment| segment.strong_count() > 0);
         let segments = state.closed.iter().filter_map(Weak::upgrade);
-        let wasteful = segments.filter_map(|segment| {
+        segments.filter(|segment| segment.copy.get().is_none()).collect()
+    }
+
+    /// All segments in the file.
+    pub(crate) fn segments(&self) -> Vec<Arc<Segment>> {
+        let mut segments = self.closed_segments();
+        segments.extend(self.state.lock().heads.iter().flatten().map(|head| head.segment.clone()));
+        segments
+    }
+
+    /// The closed segments with enough garbage, and their live bytes.
+    fn wasteful_segments(&self) -> Vec<(Arc<Segment>, u64)> {
+        self.trim_bases();
+        let percent = if !self.is_full() {
+            GARBAGE_PERCENT
+        } else if self.live_bytes() < self.usable_bytes() {
+            GARBAGE_PERCENT_WHEN_OWED
+        } else {
+            GARBAGE_PERCENT_WHEN_FULL
+        };
+        let wasteful = self.closed_segments().into_iter().filter_map(|segment| {
             let live = segment.live_bytes.load(Ordering::Relaxed);
             // Keys that compaction cannot reach, such as those of a full sync in progress, must not
             // make it read their segment over and over.
@@ -373,7 +427,9 @@ impl Store {
     pub fn next_victim(&self) -> Option<Victim> {
         let mut segments = self.wasteful_segments();
         segments.retain(|(segment, live)| *live > 0 && segment.unwritten.lock().is_empty());
-        segments.into_iter().min_by_key(|(_, live)| *live).map(|(segment, _)| Victim(segment))
+        let (segment, _) = segments.into_iter().min_by_key(|(_, live)| *live)?;
+        self.bases.lock().exclude(&segment);
+        Some(Victim(segment))
     }
 
     /// Its statistics.

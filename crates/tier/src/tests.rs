@@ -1,5 +1,8 @@
 //! The store on a mock device.
 
+mod patches;
+mod retained;
+
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::ops::ControlFlow;
@@ -10,6 +13,7 @@ use std::sync::atomic::Ordering;
 use slotward_types::UnixMillis;
 
 use crate::mock::{MockDevice, run_writer, when_ready};
+use crate::plants::{PLANTED, Plant};
 use crate::{AppendError, Garbage, Item, Location, Purpose, ReadRequest, Record, Selection, Store};
 
 /// Stands in for the keyspace: key `n` has a value of `value_of(n)`.
@@ -58,14 +62,18 @@ impl Fixture {
     fn compact(&mut self) {
         while let Some(victim) = self.store.next_victim() {
             victim.scan(|location, item| {
-                let record = self.records.get_mut(&number_of(item));
-                if let Some(record) = record.filter(|record| record.is_at(location)) {
-                    let append = || self.store.append(Purpose::Compaction, &item);
-                    *record = when_ready(&self.store, append).expect("compaction has a reserve");
-                }
+                self.rewrite(location, item);
                 ControlFlow::Continue(())
             });
             run_writer(&self.store);
+        }
+    }
+
+    fn rewrite(&mut self, location: &Location, item: Item<'_>) {
+        let record = self.records.get_mut(&number_of(item));
+        if let Some(record) = record.filter(|record| record.is_at(location)) {
+            let rewrite = || self.store.rewrite(record, item);
+            *record = when_ready(&self.store, rewrite).expect("compaction has a reserve");
         }
     }
 
@@ -225,14 +233,14 @@ fn no_damaged_byte_changes_a_value() {
 }
 
 #[test]
-#[should_panic(expected = "is damaged")]
 fn a_lost_write_does_not_bring_back_an_earlier_record() {
     let mut fixture = Fixture::new(3);
     fixture.fill(1);
     fixture.records.clear();
     fixture.device.loses_writes.store(true, Ordering::Relaxed);
     fixture.fill(1);
-    fixture.check();
+    let cause = catch_unwind(AssertUnwindSafe(|| fixture.check())).unwrap_err();
+    assert!(cause.downcast::<String>().unwrap().contains("is damaged"));
 }
 
 #[test]
@@ -280,4 +288,29 @@ fn an_asynchronous_read_that_fails_or_is_overdue_goes_to_the_threads() {
         drop(prefetch);
         assert_eq!(fixture.store.prefetched_bytes(), 0);
     }
+}
+
+#[test]
+fn each_planted_bug_fails_the_test_of_its_rule() {
+    let tests: [(Plant, fn()); 8] = [
+        (
+            Plant::DropsFailedWrite,
+            a_failed_write_keeps_its_values_and_stops_appends_until_it_is_retried,
+        ),
+        (Plant::IgnoresDamage, no_damaged_byte_changes_a_value),
+        (Plant::ReusesSegmentId, a_lost_write_does_not_bring_back_an_earlier_record),
+        (Plant::TakesLastSpare, compaction_makes_room_in_a_full_store_and_on_a_full_disk),
+        (Plant::SnapshotIgnoresPatch, patches::a_selection_keeps_each_version_of_a_patched_record),
+        (
+            Plant::CompactionDropsPatch,
+            patches::compaction_keeps_changes_with_or_without_room_to_merge_them,
+        ),
+        (Plant::PatchesOtherKey, patches::a_key_is_not_patched_onto_another_with_the_same_hash),
+        (Plant::TrustsFreedRange, retained::readers_follow_a_segment_whose_range_is_reused),
+    ];
+    for (plant, test) in tests {
+        PLANTED.set(Some(plant));
+        assert!(catch_unwind(test).is_err(), "{plant:?}");
+    }
+    PLANTED.set(None);
 }

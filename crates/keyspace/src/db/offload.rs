@@ -6,14 +6,17 @@
 
 use std::collections::BTreeMap;
 
-use slotward_tier::{AppendError, Item, Location, Purpose, Record};
+use slotward_tier::{AppendError, Item, Location, Record};
 
 use super::{Db, EntryPtr, SampledKey};
 use crate::entry::{Entry, EntryView};
 use crate::hash::Key;
 use crate::keyspace::DbIndex;
 use crate::tiering::{self, SizeRange, Tiering};
-use crate::value::{Str, Value, ValueRef};
+use crate::value::{Kind, Str, Value, ValueRef};
+
+/// A shorter string is usually read and written whole, so a base would only add a read.
+const PARTLY_READ_BYTES_MIN: usize = 128 << 10;
 
 impl<'a> Db<'a> {
     fn tiering(&self) -> &'a dyn Tiering {
@@ -40,7 +43,7 @@ impl<'a> Db<'a> {
         self.end_borrow();
         let tiering = self.tiering();
         let Some(entry) = self.stored_entry(key) else { return Ok(0) };
-        let Some(form) = tiering::eligible_form(entry, SizeRange::of(tiering), self.now) else {
+        let Some(form) = tiering::eligible_form(entry, SizeRange::of(tiering)) else {
             return Ok(0);
         };
         if tiering.store().is_busy() {
@@ -56,9 +59,13 @@ impl<'a> Db<'a> {
         };
         let form = tiering::form_byte(form, entry.memory(), key.bytes.len() + value.len());
         let item = Item { key: key.bytes, expires_at: entry.expires_at(), form, value };
-        let offloaded = entry.with_record(tiering.store().append(Purpose::Offload, &item)?);
+        let offloaded = entry.with_record(tiering.store().offload(key.hash, &item)?);
         let freed = entry.memory().saturating_sub(offloaded.view().memory());
         self.exchange(self.index, key, offloaded);
+        // The key may be back at its old location, with a patch.
+        if let Some(cold) = &mut self.cold {
+            cold.copies.clear();
+        }
         Ok(freed)
     }
 
@@ -72,11 +79,11 @@ impl<'a> Db<'a> {
         self.assert_held(key.slot);
         let found = self.keyspace.slots.databases_in(key.slot).into_iter().find_map(|db| {
             let entry = self.table_at(db, key.slot)?.find(key.hash, key.bytes)?;
-            entry.record()?.is_at(location).then_some((db, entry))
+            Some((db, entry, entry.record().filter(|record| record.is_at(location))?))
         });
-        let Some((db, entry)) = found else { return Ok(()) };
+        let Some((db, entry, record)) = found else { return Ok(()) };
         let item = Item { expires_at: entry.expires_at(), ..item };
-        let moved = entry.with_record(self.tiering().store().append(Purpose::Compaction, &item)?);
+        let moved = entry.with_record(self.tiering().store().rewrite(record, item)?);
         self.exchange(db, &key, moved);
         Ok(())
     }
@@ -92,7 +99,7 @@ impl<'a> Db<'a> {
 
     /// Builds the value of a record. Blocks, unless the record is prefetched.
     pub(super) fn read_record(&self, record: &Record) -> Value {
-        record.location().read(|item| tiering::decode(self.tiering(), item, self.limits))
+        record.read(|item| tiering::decode(self.tiering(), item, self.limits))
     }
 
     /// Brings the key's value back into memory, if it is offloaded. Records no access.
@@ -111,11 +118,21 @@ impl<'a> Db<'a> {
         if is_offloaded { self.load_entry(key) } else { ptr }
     }
 
+    /// Keeps the record as a base, so that a small change need not write the whole value again.
     #[cold]
     fn load_entry(&mut self, key: &Key<'_>) -> EntryPtr {
+        let (ptr, location) = self.replace_record(key);
+        self.tiering().store().keep_base(key.hash, location);
+        ptr
+    }
+
+    /// Replaces a key's record by its value. Returns the entry's address, and where the record was.
+    fn replace_record(&mut self, key: &Key<'_>) -> (EntryPtr, Location) {
         let entry = self.stored_entry(key).expect("the key exists");
-        let loaded = entry.with_loaded(self.read_record(entry.record().expect("it is offloaded")));
-        self.exchange(self.index, key, loaded)
+        let record = entry.record().expect("it is offloaded");
+        let location = record.location();
+        let loaded = entry.with_loaded(self.read_record(record));
+        (self.exchange(self.index, key, loaded), location)
     }
 
     /// Prepares a read of an offloaded key, before the access is recorded: promotes its value if that
@@ -124,7 +141,13 @@ impl<'a> Db<'a> {
     pub(super) fn consider_promotion(&mut self, key: &Key<'_>, ptr: EntryPtr) -> EntryPtr {
         // SAFETY: the entry is live; the view is not kept.
         let sampled = SampledKey::of(unsafe { ptr.view() }, self.clock);
-        if self.tiering().should_promote(&sampled) { self.load_entry(key) } else { ptr }
+        if !self.tiering().should_promote(&sampled, key.hash) {
+            ptr
+        } else if sampled.kind() == Kind::String && self.stored_bytes(key) < PARTLY_READ_BYTES_MIN {
+            self.replace_record(key).0
+        } else {
+            self.load_entry(key)
+        }
     }
 
     /// An entry with the value of a live one: itself, or a temporary copy if it is offloaded.

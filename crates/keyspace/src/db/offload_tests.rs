@@ -49,7 +49,7 @@ impl Tiering for MockTiering {
         FreeMemory::Tight
     }
 
-    fn should_promote(&self, _: &SampledKey<'_>) -> bool {
+    fn should_promote(&self, _: &SampledKey<'_>, _: u64) -> bool {
         self.promotes.load(Ordering::Relaxed)
     }
 }
@@ -130,15 +130,11 @@ fn a_key_of_16_bytes_takes_40() {
 }
 
 #[test]
-fn small_and_expiring_values_stay() {
-    let world = World::new();
-    let soon = SetExpiry::At(UnixMillis(world.fixture.now.0 + 10_000));
-    for (value, expiry) in [(vec![1; 99], SetExpiry::Clear), (value_of(1), soon)] {
-        world.with("key", |db, key| {
-            db.set_string(key, &value, expiry);
-            assert_eq!(db.offload(key), Ok(0));
-        });
-    }
+fn small_values_stay() {
+    World::new().with("key", |db, key| {
+        db.set_string(key, &[1; 99], SetExpiry::Clear);
+        assert_eq!(db.offload(key), Ok(0));
+    });
 }
 
 #[test]

@@ -251,7 +251,7 @@ impl Db<'_> {
         self.stored_entry(key).map_or(0, bytes)
     }
 
-    /// The length of the key's string, even if it has expired; a little more if it is offloaded.
+    /// The length of the key's string, even if it has expired; an estimate if it is offloaded.
     /// Records no access.
     pub fn approximate_string_len(&self, key: &Key<'_>) -> usize {
         let Some(entry) = self.stored_entry(key).filter(|entry| entry.kind() == Kind::String)

@@ -40,8 +40,8 @@ impl<'a> SampledKey<'a> {
     }
 
     /// Whether its value may move to the tier.
-    pub fn can_offload(&self, sizes: SizeRange, now: UnixMillis) -> bool {
-        tiering::eligible_form(self.entry, sizes, now).is_some()
+    pub fn can_offload(&self, sizes: SizeRange) -> bool {
+        tiering::eligible_form(self.entry, sizes).is_some()
     }
 
     /// Whether its value is in the tier.

@@ -4,6 +4,7 @@ pub mod barrier;
 pub mod clock;
 pub mod congestion;
 pub mod descriptors;
+pub mod file_system;
 pub mod lazy_free;
 pub mod machine;
 pub mod memory;

@@ -130,13 +130,10 @@ pub(crate) fn enforce_maxmemory(worker: &Worker, live: &LiveSettings) -> MemoryS
 /// The status above the limit, if the tier decides it rather than `maxmemory-policy`.
 fn status_by_tier(node: &Node) -> Option<MemoryStatus> {
     let tier = node.tier()?;
-    let has_new_garbage =
-        || tier.store.live_bytes() < tier.eviction_floor_bytes.load(Ordering::Relaxed);
     match tier.status() {
         TierStatus::Stalled => Some(MemoryStatus::Full),
-        TierStatus::Exhausted => None,
-        TierStatus::Full if !has_new_garbage() => None,
-        TierStatus::Full | TierStatus::Working => {
+        TierStatus::Full | TierStatus::Exhausted => None,
+        TierStatus::Working => {
             tier.wakeup.notify();
             Some(MemoryStatus::Waiting)
         }
@@ -146,7 +143,10 @@ fn status_by_tier(node: &Node) -> Option<MemoryStatus> {
 /// A write must not be refused for data that are already deleted, such as right after a flush.
 fn status_without_candidates(node: &Node, live: &LiveSettings) -> MemoryStatus {
     let data_fit = node.memory.at_start + node.keyspace.memory_used() <= live.maxmemory;
-    if data_fit && node.housekeeping.lazy_free.pending() > 0 {
+    // A tier uses its reserves once it notices that nothing is left to evict.
+    let has_reserves = node.tier().is_some_and(|tier| tier.is_cache.load(Ordering::Relaxed))
+        && !live.eviction_policy.is_some_and(|policy| policy.has_candidates(node.keyspace));
+    if has_reserves || data_fit && node.housekeeping.lazy_free.pending() > 0 {
         MemoryStatus::Waiting
     } else {
         MemoryStatus::Full
@@ -236,6 +236,10 @@ impl Evictor<'_> {
             }
             for _ in 0..KEYS_PER_CHECK {
                 if !(0..MISSES_MAX).any(|_| self.evict_next()) {
+                    // Offloaded keys may be the only ones that the policy allows.
+                    if std::mem::take(&mut self.policy.spares_offloaded) {
+                        continue;
+                    }
                     return self.status_after_misses();
                 }
                 // A snapshot may have kept the value, which only a new measurement shows.

@@ -59,6 +59,13 @@ impl Node {
         self.tier().map_or(0, Tier::prefetched_bytes)
     }
 
+    /// Whether the tier has reached its usable size, and has no room beyond it.
+    pub(crate) fn is_storage_full(&self) -> bool {
+        self.tier().is_some_and(|Tier { store, .. }| {
+            store.is_full() && store.live_bytes() > store.usable_bytes()
+        })
+    }
+
     /// See [`CapacityError::Stalled`].
     pub(crate) fn is_storage_stalled(&self) -> bool {
         self.is_above_limit_with_tier(TierStatus::Stalled)

@@ -6,10 +6,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use slotward_keyspace::{
     DbIndex, EncodingLimits, FreeMemory, Kind, SampledKey, Tiering, Value, ValueRef,
 };
-use slotward_node_base::services::tier::{Tier, TierStatus, score};
+use slotward_node_base::services::tier::{Tier, TierStatus};
 use slotward_rdb::ReadLimits;
 use slotward_tier::Store;
-use slotward_types::UnixMillis;
 
 use crate::node::Node;
 
@@ -17,14 +16,12 @@ use crate::node::Node;
 const AMPLE_PERCENT: u64 = 85;
 /// Above this share, values are offloaded.
 pub const OFFLOAD_PERCENT: u64 = 90;
+/// Above this share, a node that evicts nothing offloads its hottest values too.
+pub const URGENT_PERCENT: u64 = 95;
 /// Above this share, the rest is for the write buffers.
 const TIGHT_PERCENT: u64 = 97;
-/// The share of its capacity that the tier can fill with values, whatever garbage it has.
-const USABLE_PERCENT: u64 = 75;
-
-/// A time at which no key is about to expire. A node that cannot delete expired keys or refuse
-/// writes must offload such keys too.
-pub const BEFORE_ALL_EXPIRIES: UnixMillis = UnixMillis(0);
+/// Up to this share, a read may promote a hot value. Writers can keep memory just above the limit.
+const PROMOTION_PERCENT_MAX: u64 = 103;
 
 /// A share of `maxmemory`.
 pub fn percent_of(bytes: u64, percent: u64) -> u64 {
@@ -69,7 +66,7 @@ impl Node {
 
     /// The size of the values that the tier can be relied on to hold.
     pub fn tier_usable_bytes(&self) -> u64 {
-        self.tier().map_or(0, |tier| percent_of(tier.store.usage().capacity_bytes, USABLE_PERCENT))
+        self.tier().map_or(0, |tier| tier.store.usable_bytes())
     }
 
     /// Whether a query or a blocked command reads the key's value where it cannot wait for the disk.
@@ -131,14 +128,27 @@ impl Tiering for NodeTiering {
 
     /// A promotion displaces another value, and so costs a write. It pays only for a key that is used
     /// more than the ones being offloaded, which spares the disk when keys are read once.
-    fn should_promote(&self, key: &SampledKey<'_>) -> bool {
-        if self.node.live.load().settings.tier_offload_all {
-            return self.toggle.fetch_not(Ordering::Relaxed);
+    fn should_promote(&self, key: &SampledKey<'_>, hash: u64) -> bool {
+        let NodeTiering { node, tier, toggle } = self;
+        let live = node.live.load();
+        if live.settings.tier_offload_all {
+            return toggle.fetch_not(Ordering::Relaxed);
         }
+        let is_below = |percent| node.memory_counted() < percent_of(live.maxmemory, percent);
+        let can_make_room = || match tier.status() {
+            TierStatus::Working => true,
+            TierStatus::Full | TierStatus::Exhausted => tier.is_cache.load(Ordering::Relaxed),
+            TierStatus::Stalled => false,
+        };
+        let score = tier.score(key, hash);
+        let score_max = tier.promotion_score.load(Ordering::Relaxed);
         match self.free_memory() {
             FreeMemory::Ample => true,
-            FreeMemory::Tight => score(key) <= self.tier.promotion_score.load(Ordering::Relaxed),
-            FreeMemory::Soon | FreeMemory::None => false,
+            FreeMemory::Tight => score <= score_max,
+            FreeMemory::Soon | FreeMemory::None => {
+                let percent = if can_make_room() { PROMOTION_PERCENT_MAX } else { URGENT_PERCENT };
+                score < score_max && is_below(percent)
+            }
         }
     }
 }

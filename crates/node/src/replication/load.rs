@@ -88,7 +88,9 @@ pub(super) fn start(
     spawn(move |is_cancelled| {
         let mut is_overflowing = false;
         let next = || {
-            if let Some(room_maker) = room_maker.take_if(|it| memory::allocated() > it.ceiling) {
+            let is_needed =
+                |it: &mut RoomMaker| memory::allocated() > it.ceiling || node.is_storage_full();
+            if let Some(room_maker) = room_maker.take_if(is_needed) {
                 room_maker.make_room(current.clone())?;
             }
             node.replication.work_steps.fetch_add(1, Ordering::Relaxed);

@@ -1,19 +1,19 @@
 //! Chooses how a replica loads a full sync, so that two data sets never exceed its memory.
 
+use std::fs::File;
+
 use slotward_keyspace::DbIndex;
+use slotward_node_base::platform::file_system::FileSystem;
 
 use crate::node::Node;
 use crate::persistence::load::swap_ceiling;
-
-/// `TMPFS_MAGIC` in `linux/magic.h`.
-const TMPFS: u64 = 0x0102_1994;
 
 /// What happens to the old data while the new data load.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum OldData {
     /// They are served until the swap.
     Keep,
-    /// They are dropped once memory use is above this many bytes.
+    /// They are dropped once memory use is above this many bytes, or the disk for values is full.
     DropAbove(u64),
 }
 
@@ -31,7 +31,7 @@ impl LoadPlan {
     /// Applies `repl-diskless-load`. The disk is skipped if it has just failed to take a snapshot.
     pub(super) async fn choose(node: &Node, has_spool_failed: bool) -> LoadPlan {
         let live = node.live.load_full();
-        let old_bytes = node.keyspace.memory_used();
+        let old_bytes = node.data_bytes();
         let ceiling = swap_ceiling(&live);
         // The size of the new data is known only at the end.
         let expected_bytes = if live.maxmemory > 0 { live.maxmemory } else { 2 * old_bytes };
@@ -44,7 +44,7 @@ impl LoadPlan {
             "on-empty-db" => {
                 (0..node.keyspace.databases()).all(|db| node.keyspace.dbsize(DbIndex(db)) == 0)
             }
-            _ => node.can_exceed_memory() || old_bytes + expected_bytes <= ceiling,
+            _ => old_bytes + expected_bytes <= ceiling,
         };
         if may_swap {
             return LoadPlan::SWAP;
@@ -60,11 +60,10 @@ impl LoadPlan {
 async fn has_disk_for(node: &Node, data_bytes: u64) -> bool {
     let live = node.live.load_full();
     let dir = live.settings.dir.clone();
-    let stat = slotward_tasks::spawn_blocking(move || rustix::fs::statfs(dir)).await;
+    let stat = slotward_tasks::spawn_blocking(move || FileSystem::of(&File::open(dir)?)).await;
     let Ok(Ok(disk)) = stat else { return false };
     // A container pays for the files on a tmpfs with its memory.
-    let is_memory = disk.f_type as u64 == TMPFS && live.machine.container_memory.is_some();
-    // Some file systems report no size at all. A snapshot is usually smaller than its data.
-    let has_room = disk.f_blocks == 0 || disk.f_bavail * disk.f_bsize as u64 >= data_bytes / 2;
-    has_room && !is_memory
+    let is_memory = disk.is_memory && live.machine.container_memory.is_some();
+    // A snapshot is usually smaller than its data.
+    disk.free_bytes >= data_bytes / 2 && !is_memory
 }

@@ -1,4 +1,4 @@
-//! The thread that frees segments, by moving their last values to a new one.
+//! The thread that frees segments, by moving their last values to a new one, and merges patches.
 
 use std::ops::ControlFlow;
 use std::time::Duration;
@@ -9,29 +9,48 @@ use slotward_node::execution::tier::{lock_briefly, view};
 use slotward_node::node::Node;
 use slotward_node_base::platform::barrier::Participant;
 use slotward_node_base::platform::threads::{Yielder, pin_to_cpus};
-use slotward_tier::{AppendError, Item, Location};
+use slotward_tier::{AppendError, Item, Location, Store};
 use slotward_types::{UnixMillis, slot_of};
 
 const IDLE_INTERVAL: Duration = Duration::from_millis(100);
-/// Writers may be waiting for a full tier.
-const FULL_INTERVAL: Duration = Duration::from_millis(10);
 
 pub(super) fn run(node: &Node) {
     pin_to_cpus(&node.live.load().settings.bio_cpulist);
-    let store = &node.tier().expect("the tier is open").store;
+    let tier = node.tier().expect("the tier is open");
+    let store = &tier.store;
     let participant = node.barrier.participant();
     let mut yielder = Yielder::new();
     while !node.process.shutdown.is_stopping() {
         // Without a segment to fill, the victim would be read in vain.
         let Some(victim) = store.next_victim().filter(|_| store.can_compact()) else {
-            std::thread::sleep(if store.is_full() { FULL_INTERVAL } else { IDLE_INTERVAL });
+            if !merge_patches(node, &participant, store) {
+                tier.compactor_wakeup.wait(Some(IDLE_INTERVAL));
+            }
             continue;
         };
         victim.scan(|location, item| {
             yielder.maybe_yield();
             move_record(node, &participant, location, item)
         });
+        // The segment is free now, unless a snapshot still needs it.
+        tier.spooler_wakeup.notify();
+        tier.wakeup.notify();
     }
+}
+
+/// Writes patched values whole, while patches use too much memory. Returns whether that freed any.
+fn merge_patches(node: &Node, participant: &Participant, store: &Store) -> bool {
+    if !store.should_merge() {
+        return false;
+    }
+    let bytes_before = store.patch_bytes();
+    for location in store.records_to_merge() {
+        let flow = location.read_stored(|item| move_record(node, participant, &location, item));
+        if flow.is_break() || !store.should_merge() {
+            break;
+        }
+    }
+    store.patch_bytes() < bytes_before
 }
 
 /// Moves a record if it is live. Waits for its slot and for the disk with nothing locked.

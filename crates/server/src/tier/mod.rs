@@ -1,7 +1,10 @@
 //! Registers the tier with the node: its file, its threads and its section of `INFO`.
 
 mod compactor;
+mod estimate;
 mod offloader;
+mod spooler;
+mod status;
 
 use std::fmt::Write;
 use std::sync::Arc;
@@ -27,6 +30,7 @@ impl Feature for TierFeature {
         };
         spawn("tier-offload", offloader::run)?;
         spawn("tier-compact", compactor::run)?;
+        spawn("tier-spool", spooler::run)?;
         Ok(())
     }
 
@@ -55,6 +59,7 @@ fn write_info(node: &Node, out: &mut String) {
         ("size_bytes", usage.capacity_bytes),
         ("usable_bytes", node.tier_usable_bytes()),
         ("queued_bytes", tier.store.queued_bytes()),
+        ("patch_bytes", tier.store.patch_bytes()),
         ("direct_io", tier.is_direct().into()),
         ("reads", usage.reads),
         ("blocking_reads", usage.blocking_reads),

@@ -13,7 +13,6 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::{Duration, Instant};
 
-use anyhow::bail;
 use parking_lot::{Condvar, Mutex};
 use rustix::fs::{FallocateFlags, OFlags, fallocate, fcntl_getfl, fcntl_setfl};
 use rustix::io::Errno;
@@ -21,6 +20,7 @@ use slotward_config::Settings;
 use slotward_tier::{Device, PAGE_BYTES, ReadRequest};
 
 use super::Tier;
+use crate::platform::file_system::FileSystem;
 use crate::platform::threads::{Wakeup, pin_to_cpus};
 use crate::services::disk_health::{DiskHealth, DiskUser};
 
@@ -28,6 +28,8 @@ use crate::services::disk_health::{DiskHealth, DiskUser};
 const SECTOR_BYTES: usize = 512;
 /// The delay before a failed write or allocation is tried again.
 const RETRY_DELAY: Duration = Duration::from_millis(250);
+/// How often the disk's free space is measured. Other files may share it.
+const MEASURE_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) struct TierFile {
     pub(super) file: File,
@@ -36,6 +38,8 @@ pub(super) struct TierFile {
     /// The memory of the reads that the rings have in flight.
     pub(super) ring_bytes: AtomicU64,
     path: PathBuf,
+    /// The size of its file system.
+    pub(super) disk_bytes: u64,
     pub(super) is_direct: bool,
     read_alignment: usize,
     requests: Mutex<VecDeque<ReadRequest>>,
@@ -50,18 +54,17 @@ impl TierFile {
     pub(super) fn create(settings: &Settings, disk: &DiskHealth) -> anyhow::Result<Arc<TierFile>> {
         fs::create_dir_all(&settings.tier_dir)?;
         // `CONFIG SET dir` changes what a relative path means.
-        let path = Path::new(&settings.tier_dir)
-            .canonicalize()?
-            .join(format!("slotward-tier-{}", settings.own_port()));
-        let mut options = OpenOptions::new();
-        options.read(true).write(true).create(true).truncate(false).mode(0o600);
-        let file = options.custom_flags(libc::O_NOFOLLOW).open(&path)?;
-        if let Err(TryLockError::WouldBlock) = file.try_lock() {
-            bail!("another node uses {}", path.display());
-        }
+        let dir = Path::new(&settings.tier_dir).canonicalize()?;
+        let (file, path) = open_unused(&dir, settings.own_port())?;
         file.set_len(0)?;
         let direct_alignment = enable_direct_io(&file)?;
-        if direct_alignment.is_none() {
+        let file_system = FileSystem::of(&file)?;
+        if file_system.is_memory {
+            tracing::warn!(
+                "tier-dir is on a tmpfs, so offloaded values still take memory, and count towards \
+                 a container's limit"
+            );
+        } else if direct_alignment.is_none() {
             tracing::warn!(
                 "The file system of tier-dir does not support O_DIRECT, so offloaded values also \
                  use the page cache"
@@ -72,7 +75,8 @@ impl TierFile {
             uses_ring: settings.tier_io_uring,
             ring_bytes: AtomicU64::new(0),
             path,
-            is_direct: direct_alignment.is_some(),
+            disk_bytes: file_system.total_bytes,
+            is_direct: direct_alignment.is_some() && !file_system.is_memory,
             read_alignment: direct_alignment.unwrap_or(1),
             requests: Mutex::default(),
             on_request: Condvar::new(),
@@ -96,6 +100,24 @@ impl TierFile {
                 None => self.on_request.wait(&mut requests),
             }
         }
+    }
+}
+
+/// Opens and locks the first file for this port that no other node has locked. Nodes in containers
+/// often have the same port.
+fn open_unused(dir: &Path, port: u16) -> io::Result<(File, PathBuf)> {
+    let mut options = OpenOptions::new();
+    options.read(true).write(true).create(true).truncate(false).mode(0o600);
+    options.custom_flags(libc::O_NOFOLLOW);
+    let mut path = dir.join(format!("slotward-tier-{port}"));
+    let mut number = 1;
+    loop {
+        let file = options.open(&path)?;
+        if !matches!(file.try_lock(), Err(TryLockError::WouldBlock)) {
+            return Ok((file, path));
+        }
+        number += 1;
+        path = dir.join(format!("slotward-tier-{port}-{number}"));
     }
 }
 
@@ -201,7 +223,14 @@ pub(super) fn start_threads(
 fn run_writer(tier: &Tier) {
     let path = tier.file.path.display();
     let mut allocation_failed_at: Option<Instant> = None;
+    let mut measured_at: Option<Instant> = None;
     loop {
+        if measured_at.is_none_or(|at| at.elapsed() >= MEASURE_INTERVAL) {
+            measured_at = Some(Instant::now());
+            if let Ok(disk) = tier.file.writes.watch(|| FileSystem::of(&tier.file.file)) {
+                tier.store.set_disk_free_bytes(disk.free_bytes);
+            }
+        }
         if allocation_failed_at.is_none_or(|at| at.elapsed() >= RETRY_DELAY) {
             let outcome = tier.store.maintain_space();
             if let (Err(error), None) = (&outcome, allocation_failed_at) {
@@ -212,7 +241,10 @@ fn run_writer(tier: &Tier) {
         let was_failing = tier.has_write_error();
         match tier.store.write_next() {
             Ok(true) => tier.wakeup.notify(),
-            Ok(false) => _ = tier.file.writer.wait(allocation_failed_at.map(|_| RETRY_DELAY)),
+            Ok(false) => {
+                let pause = allocation_failed_at.map_or(MEASURE_INTERVAL, |_| RETRY_DELAY);
+                tier.file.writer.wait(Some(pause));
+            }
             Err(error) => {
                 if !was_failing {
                     tracing::error!("cannot write {path}, so values stay in memory: {error}");

@@ -6,17 +6,18 @@ mod file;
 mod permits;
 mod pins;
 mod ring;
+mod spool;
 
 use std::pin::pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use anyhow::Context;
 use slotward_config::Settings;
 use slotward_encryption::EphemeralCipher;
 use slotward_keyspace::SampledKey;
-use slotward_tier::{Geometry, Location, Prefetch, Store};
+use slotward_tier::{Geometry, HEAT_MAX, Heat, Location, Prefetch, Store};
 
 use crate::platform::threads::Wakeup;
 use crate::services::disk_health::DiskHealth;
@@ -26,6 +27,7 @@ use pins::Pins;
 
 pub use permits::{LoadClass, LoadKind, Permit, total_loaded_bytes};
 pub use pins::PinnedKey;
+pub use spool::Spool;
 
 /// The reply to a command that has given up on a read.
 pub const DISK_HUNG: &str = "MISCONF The value is offloaded, and the disk of tier-dir does not respond. See the server log.";
@@ -46,7 +48,7 @@ pub enum TierStatus {
     Working,
     /// The tier has no room, so `maxmemory-policy` applies.
     Full,
-    /// Memory holds next to nothing that can be offloaded, so `maxmemory-policy` applies.
+    /// Memory holds nothing more that should be offloaded, so `maxmemory-policy` applies.
     Exhausted,
     /// The disk fails or hangs. Writes are refused. Nothing is evicted, since the deletions would
     /// reach the healthy replica that is about to take over.
@@ -76,15 +78,27 @@ pub struct Tier {
     status: AtomicU8,
     /// Wakes the thread that offloads.
     pub wakeup: Wakeup,
-    /// A read promotes a value whose [`score`] is at most this.
+    /// Wakes the thread that compacts.
+    pub compactor_wakeup: Wakeup,
+    /// Wakes the thread that moves segments to a [`Spool`].
+    pub spooler_wakeup: Wakeup,
+    /// Whether that thread is about to free a segment.
+    pub is_spooling: AtomicBool,
+    /// The recent uses of values. Set once the first one is offloaded.
+    pub heat: OnceLock<Heat>,
+    /// A read promotes a value whose [`Tier::score`] is at most this.
     pub promotion_score: AtomicU64,
+    /// Whether the status counts on eviction. The tier then keeps memory and disk space in reserve.
+    pub is_cache: AtomicBool,
     /// Whether evicting offloaded keys would free neither enough memory nor any disk space.
     pub spares_offloaded: AtomicBool,
     /// Eviction pauses once the offloaded values are down to this size, until the tier has been
-    /// judged again. It would otherwise outrun the compaction that makes it unnecessary.
+    /// judged again. An offloaded key frees little memory, so one large write could evict them all.
     pub eviction_floor_bytes: AtomicU64,
-    /// Whether sampling finds next to nothing to offload. Writers then offload their own values.
-    pub is_exhausted: AtomicBool,
+    /// Whether writers offload their own values, because sampling would not find them in time.
+    pub needs_writers: AtomicBool,
+    /// They leave smaller values to sampling.
+    pub rare_value_bytes: AtomicU64,
     /// Whether a read has been pending for `disk-timeout-ms`.
     pub is_read_hung: Arc<AtomicBool>,
     /// The keys whose values must stay in memory.
@@ -105,11 +119,6 @@ pub fn capacity_bytes(settings: &Settings, maxmemory: u64) -> u64 {
     }
 }
 
-/// Higher scores are offloaded first. The access rule in effect leaves one of the terms constant.
-pub fn score(key: &SampledKey<'_>) -> u64 {
-    u64::from(key.idle_seconds) + u64::from(u8::MAX - key.lfu_count)
-}
-
 impl Tier {
     /// Creates an empty tier in `tier-dir`, and starts the threads that read and write its file.
     pub fn open(
@@ -120,19 +129,25 @@ impl Tier {
         let file = TierFile::create(settings, disk)
             .with_context(|| format!("cannot use the tier-dir '{}'", settings.tier_dir))?;
         let capacity = capacity_bytes(settings, maxmemory);
-        let geometry = Geometry::new(capacity, maxmemory);
+        let geometry = Geometry::new(capacity.min(file.disk_bytes), maxmemory);
         let tier = Arc::new(Tier {
             store: Store::new(file.clone(), Box::new(EphemeralCipher::new()?), geometry, capacity),
             file,
             status: AtomicU8::new(TierStatus::Working as u8),
             wakeup: Wakeup::default(),
+            compactor_wakeup: Wakeup::default(),
+            spooler_wakeup: Wakeup::default(),
+            is_spooling: AtomicBool::new(false),
+            heat: OnceLock::new(),
+            is_cache: AtomicBool::new(false),
             promotion_score: AtomicU64::new(u64::MAX),
             spares_offloaded: AtomicBool::new(false),
             eviction_floor_bytes: AtomicU64::new(0),
             is_read_hung: disk.is_read_hung.clone(),
             pins: Pins::default(),
             permits: LoadPermits::new(),
-            is_exhausted: AtomicBool::new(false),
+            rare_value_bytes: AtomicU64::new(0),
+            needs_writers: AtomicBool::new(false),
             load_waits: AtomicU64::new(0),
             memory_waits: AtomicU64::new(0),
         });
@@ -144,10 +159,27 @@ impl Tier {
     #[inline]
     pub fn status(&self) -> TierStatus {
         match TierStatus::ALL[usize::from(self.status.load(Ordering::Relaxed))] {
-            // A writer has offloaded values since, whose memory is about to be free.
-            TierStatus::Exhausted if self.store.queued_bytes() > 0 => TierStatus::Working,
+            TierStatus::Full | TierStatus::Exhausted if self.may_have_room_soon() => {
+                TierStatus::Working
+            }
             status => status,
         }
+    }
+
+    /// Whether queued writes are about to free memory, or many keys have gone since the last verdict.
+    pub fn may_have_room_soon(&self) -> bool {
+        self.store.queued_bytes() > 0
+            || self.store.live_bytes() < self.eviction_floor_bytes.load(Ordering::Relaxed)
+    }
+
+    /// How cold the key with this hash is. Higher scores are offloaded first.
+    ///
+    /// This is the idle time or the frequency that eviction uses, divided by four for each recent use.
+    pub fn score(&self, key: &SampledKey<'_>, hash: u64) -> u64 {
+        let heat = self.heat.get().map_or(0, |heat| heat.of(hash));
+        let rarity = (1 << u8::BITS) / (u64::from(key.lfu_count) + 1);
+        // The access rule in effect leaves one of the factors constant.
+        ((u64::from(key.idle_seconds) + 1) * rarity) << (2 * (HEAT_MAX - heat))
     }
 
     /// Publishes the status.

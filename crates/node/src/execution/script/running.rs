@@ -268,8 +268,11 @@ pub(super) fn check_busy(batch: &Batch<'_>, handle: &Arc<ScriptHandle>) {
 }
 
 /// Waits for the resource that the script needs, or yields.
-async fn wait(batch: &mut Batch<'_>, session: &mut Session) {
-    check_busy(batch, session.handle.as_ref().expect("a suspended script is registered"));
+pub(super) async fn wait(batch: &mut Batch<'_>, session: &mut Session) {
+    // A module's command has no handle.
+    if let Some(handle) = &session.handle {
+        check_busy(batch, handle);
+    }
     if session.lacks_values() {
         Box::pin(session.wait_for_values(batch)).await;
     } else {
@@ -278,7 +281,7 @@ async fn wait(batch: &mut Batch<'_>, session: &mut Session) {
 }
 
 /// Acquires what the session waits for. The caller has a long barrier guard.
-pub(super) async fn wait_for_locks(worker: &Worker, session: &mut Session) {
+async fn wait_for_locks(worker: &Worker, session: &mut Session) {
     let handle = session.handle.clone();
     let killed = async {
         match &handle {

@@ -1,7 +1,6 @@
-//! Suspends a script while the offloaded values of its undeclared keys are read.
+//! Suspends a script or a module's command while the offloaded values of its undeclared keys are read.
 //!
-//! The script keeps its slots, so the values cannot move, and one wait is enough. Its worker serves
-//! the clients of other slots meanwhile.
+//! The script keeps its slots, and its worker serves the clients of other slots meanwhile.
 
 use std::collections::VecDeque;
 use std::pin::pin;
@@ -29,6 +28,8 @@ pub(super) struct ScriptValues {
     /// The records that the current command waits for, and those that it has.
     wanted: Vec<Location>,
     held: Vec<Prefetch>,
+    /// How often it has waited. The keys of a `SORT` pattern can move until their slots are locked.
+    rounds: u8,
     /// Why the last wait has ended without them.
     error: Option<&'static str>,
     /// The keys of the writes that have brought values back into memory.
@@ -48,15 +49,23 @@ impl ScriptHost<'_, '_> {
     fn require_offloaded(&mut self, request: &Request<'_>) -> Result<(), CallError> {
         let Request { id, info, argv, .. } = *request;
         let ScriptHost { context, session } = self;
-        // A replayed command must not fail, and a module's command waits only for locks.
-        if context.admission.is_replay() || session.module_depth > 0 {
+        // A replayed command must not fail. A module's command that continues has passed before, and
+        // needs the values that it has waited for since.
+        if context.admission.is_replay() || !session.suspended_modules.is_empty() {
+            return Ok(());
+        }
+        // In a cluster, nothing would keep the module's other commands from running meanwhile.
+        let is_in_module = session.module_depth > 0;
+        if is_in_module && context.node.is_cluster() {
             return Ok(());
         }
         let is_write = info.flags.contains(Flags::WRITE) || matches!(info.exec, Exec::Module(_));
         let locations = context.locate_values(id, argv, &mut session.locks.locked);
+        // A module's command cannot stop halfway, and may keep pointers into its values.
+        session.has_run_write |= is_in_module;
         if !locations.is_empty() {
             self.claim(locations, is_write)?;
-            if is_write {
+            if is_write && !is_in_module {
                 self.make_room()?;
                 let db = self.context.conn.db;
                 let keys = self.context.keys_of(id, argv).into_iter().map(|key| (db, key.to_vec()));
@@ -71,6 +80,7 @@ impl ScriptHost<'_, '_> {
     fn claim(&mut self, locations: Vec<Location>, is_write: bool) -> Result<(), CallError> {
         let ScriptHost { context, session } = self;
         let values = session.values.get_or_insert_default();
+        let rounds = std::mem::take(&mut values.rounds);
         if let Some(text) = values.error.take() {
             return Err(text.into());
         }
@@ -87,7 +97,11 @@ impl ScriptHost<'_, '_> {
             // A script that has written must go on, so its command reads the values one by one.
             return if session.has_run_write { Ok(()) } else { Err(error.into()) };
         }
-        values.held.clear();
+        if rounds == tier::ROUNDS_MAX {
+            return Ok(());
+        }
+        values.rounds = rounds + 1;
+        values.held = locations.iter().filter_map(Location::find_prefetch).collect();
         values.wanted = locations;
         Err(CallError::WouldBlock)
     }
@@ -122,7 +136,6 @@ impl Session {
     pub(super) async fn wait_for_values(&mut self, batch: &mut Batch<'_>) {
         let node = &batch.worker.node;
         let tier = node.tier().expect("only a tier makes scripts wait");
-        let handle = self.handle.clone().expect("a suspended script is registered");
         let mut values = self.values.take().expect("the script has asked for values");
         let locations = std::mem::take(&mut values.wanted);
         tier.load_waits.fetch_add(1, Ordering::Relaxed);
@@ -136,7 +149,8 @@ impl Session {
                 values.held = reads;
                 break;
             }
-            check_busy(batch, &handle);
+            let Some(handle) = &self.handle else { continue };
+            check_busy(batch, handle);
             // A script that has written must not stop halfway, unless it will be undone.
             if self.must_abort(&batch.context()) {
                 values.error = Some(KILLED);

@@ -1,6 +1,6 @@
 //! Decides whether a client's command must wait for its values, or for free memory.
 
-use slotward_commands::{CommandId, Flags, KeyShape};
+use slotward_commands::{CommandId, Flags, KeyShape, ValueUse};
 use slotward_keyspace::Locked;
 use slotward_node_base::services::clients::mark;
 use slotward_node_base::services::tier::{TierStatus, total_loaded_bytes};
@@ -88,6 +88,8 @@ impl ExecutionContext<'_> {
             (Origin::TransactionLocked(transaction), _) => {
                 self.check_queued_values(transaction, locked)
             }
+            // Another wait would lose the slots that it has found, and some value may always move.
+            (Origin::Resumed, Exec::Data(_)) if self.has_derived_values(request) => Ok(()),
             (_, Exec::Data(_)) => self.check_data_values(request, locked),
             // After its first admission, a node command is outside the barrier and may lock no slot.
             (Origin::Resumed, Exec::Node(_)) => Ok(()),
@@ -99,6 +101,12 @@ impl ExecutionContext<'_> {
                 self.require(request.info, locations)
             }
         }
+    }
+
+    /// Whether the command derives further keys, and has waited for their values.
+    fn has_derived_values(&self, request: &Request<'_>) -> bool {
+        let value_use = self.node.commands.registry().command(request.id).value_use;
+        self.conn.loads.is_some() && matches!(value_use, ValueUse::Derived(_))
     }
 
     /// If the transaction must wait, its `EXEC` is admitted again, which parks or rejects it.
@@ -127,9 +135,10 @@ impl ExecutionContext<'_> {
         locked: &mut Locked<'static>,
     ) -> Result<(), Stop> {
         let mut lookup = Lookup::new(self.node, &self.admission.live, locked, self.conn.db);
+        let command = self.node.commands.registry().command(request.id);
         match (&request.key, request.info.shape) {
-            (Some(key), KeyShape::One(_)) => {
-                if self.node.commands.registry().command(request.id).needs_values(request.argv) {
+            (Some(key), KeyShape::One(_)) if !matches!(command.value_use, ValueUse::Derived(_)) => {
+                if command.needs_values(request.argv) {
                     lookup.add_key(key);
                 }
             }
@@ -179,7 +188,8 @@ impl ExecutionContext<'_> {
 
     /// Whether no further value may return to memory, because no other can leave it.
     pub(crate) fn cannot_load(&self) -> bool {
-        !self.node.is_tier(TierStatus::Working) && self.is_far_above_limit()
+        let evicts = || !self.node.is_tier(TierStatus::Stalled) && self.could_evict();
+        !self.node.is_tier(TierStatus::Working) && self.is_far_above_limit() && !evicts()
     }
 
     /// Whether memory exceeds `maxmemory` by more than the usual overshoot.

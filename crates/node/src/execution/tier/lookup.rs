@@ -1,7 +1,9 @@
 //! Finds the offloaded values that commands will need.
 
-use slotward_commands::{CommandId, Flags};
-use slotward_keyspace::{Db, DbIndex, ExpiryPolicy, Key, Locked, loaded_bytes};
+use std::collections::BTreeSet;
+
+use slotward_commands::{CommandId, Flags, ValueProbe, ValueUse};
+use slotward_keyspace::{Db, DbIndex, ExpiryPolicy, Key, Locked, ValueRef, loaded_bytes};
 use slotward_resp::Args;
 use slotward_tier::{Location, Prefetch};
 use slotward_types::{Slot, UnixMillis};
@@ -104,20 +106,25 @@ impl<'a> Lookup<'a> {
         Lookup { node, live, locked, db, locations: Vec::new(), bytes: 0, needs_memory: false }
     }
 
+    /// Returns `None` if another thread keeps the slot locked.
+    fn in_slot<R>(&mut self, slot: Slot, work: impl FnOnce(Db<'_>) -> R) -> Option<R> {
+        let work = |locked: &mut Locked<'static>| {
+            work(view(self.node, self.live, locked, self.db, UnixMillis(0)))
+        };
+        match self.locked.holds(slot) {
+            true => Some(work(self.locked)),
+            false => lock_briefly(self.node, slot).map(|mut locked| work(&mut locked)),
+        }
+    }
+
     pub(super) fn add_key(&mut self, key: &Key<'_>) {
-        let find = |locked: &mut Locked<'static>| {
-            view(self.node, self.live, locked, self.db, UnixMillis(0)).offloaded_at(key)
-        };
-        let location = match self.locked.holds(key.slot) {
-            true => find(self.locked),
-            false => lock_briefly(self.node, key.slot).and_then(|mut locked| find(&mut locked)),
-        };
+        let location = self.in_slot(key.slot, |db| db.offloaded_at(key)).flatten();
         self.bytes += location.as_ref().map_or(0, loaded_bytes);
         self.locations.extend(location);
     }
 
-    /// Adds a command's keys, if it needs their values. Follows `SELECT`.
-    pub(super) fn add_command(&mut self, id: CommandId, argv: Args<'_>) {
+    /// Adds a command's declared keys, if it needs their values. Follows `SELECT`.
+    pub(super) fn add_declared_keys(&mut self, id: CommandId, argv: Args<'_>) {
         let node = self.node;
         self.db = node.database_after(self.db, id, argv);
         let bytes_before = self.bytes;
@@ -125,6 +132,17 @@ impl<'a> Lookup<'a> {
             self.add_key(&node.keyspace.key(key));
         }
         self.needs_memory |= self.bytes > bytes_before && may_load(node.commands.info(id));
+    }
+
+    /// Adds the keys of an admitted command, with those that it derives from values.
+    pub(super) fn add_command(&mut self, id: CommandId, argv: Args<'_>) {
+        let node = self.node;
+        self.add_declared_keys(id, argv);
+        if let ValueUse::Derived(probe) = node.commands.registry().command(id).value_use
+            && node.tier().is_some_and(|tier| tier.store.live_bytes() > 0)
+        {
+            probe(argv, &mut Probe { lookup: self, seen: BTreeSet::new() });
+        }
     }
 
     /// The distinct records.
@@ -135,5 +153,34 @@ impl<'a> Lookup<'a> {
             self.locations.dedup_by_key(|location| location.id());
         }
         self.locations
+    }
+}
+
+/// Adds the keys that a command derives.
+struct Probe<'l, 'a> {
+    lookup: &'l mut Lookup<'a>,
+    /// Their hashes.
+    seen: BTreeSet<u64>,
+}
+
+impl ValueProbe for Probe<'_, '_> {
+    fn announce(&mut self, key: &[u8]) {
+        let key = self.lookup.node.keyspace.key(key);
+        // A command that asked for more would be refused. It reads the rest one by one instead.
+        let has_room = self.lookup.bytes <= self.lookup.live.atomic_memory_limit.bytes / 2;
+        if has_room && self.seen.insert(key.hash) {
+            self.lookup.add_key(&key);
+        }
+    }
+
+    fn read(&mut self, key: &[u8], visit: &mut dyn FnMut(ValueRef<'_>)) -> bool {
+        self.announce(key);
+        let key = self.lookup.node.keyspace.key(key);
+        let show = |mut db: Db<'_>| {
+            let _held = hold(db.offloaded_at(&key).as_slice())?;
+            db.peek(&key).into_iter().for_each(visit);
+            Some(())
+        };
+        self.lookup.in_slot(key.slot, show).flatten().is_some()
     }
 }

@@ -17,3 +17,4 @@ pub use lookup::{lock_briefly, view};
 pub(crate) use spill::Spill;
 pub(crate) use streams::{Prepared, StreamCommand, prepare_to_apply};
 pub use waits::Loads;
+pub(crate) use waits::ROUNDS_MAX;

@@ -1,11 +1,11 @@
-//! Values that a worker moves itself, because the thread that offloads would not.
+//! A worker's part in placing values: it counts their uses, and moves those that sampling would miss.
 
 use std::sync::atomic::Ordering;
 
-use slotward_commands::Flags;
-use slotward_keyspace::{DbIndex, Locked};
+use slotward_commands::{Flags, KeyShape};
+use slotward_keyspace::{DbIndex, Key, Locked};
 use slotward_node_base::services::tier::{PinnedKey, Tier};
-use slotward_tier::AppendError;
+use slotward_tier::{AppendError, HEAT_MAX};
 
 use super::lookup;
 use crate::execution::context::ExecutionContext;
@@ -38,19 +38,51 @@ impl ExecutionContext<'_> {
     /// to find a few new values among many keys that cannot be offloaded.
     #[inline]
     pub(crate) fn place_values(&self, request: &Request<'_>, locked: &mut Locked<'static>) {
-        if let Some(tier) = self.node.tier() {
+        // A command that needs more slots is about to run again.
+        if let Some(tier) = self.node.tier()
+            && !self.effects.needs_more_slots()
+        {
+            self.record_uses(tier, request, locked);
             self.offload_after(tier, request, locked);
         }
     }
 
+    #[inline(never)]
+    fn record_uses(&self, tier: &Tier, request: &Request<'_>, locked: &mut Locked<'static>) {
+        let Some(heat) = tier.heat.get() else { return };
+        let registry = self.node.commands.registry();
+        if !request.flags.contains(Flags::DENYOOM)
+            && !registry.command(request.id).needs_values(request.argv)
+        {
+            return;
+        }
+        let live = &self.admission.live;
+        let view = lookup::view(self.node, live, locked, self.conn.db, self.admission.now);
+        // Small values never move, and would only blur the counts of the others.
+        let record = |key: &Key<'_>| {
+            if view.holds(key.slot) && view.stored_bytes(key) as u64 >= live.settings.tier_value_min
+            {
+                heat.record(key.hash);
+            }
+        };
+        match (&request.key, request.info.shape) {
+            (Some(key), KeyShape::One(_)) => record(key),
+            _ => {
+                self.keys_of(request.id, request.argv).iter().for_each(|key| record(&view.key(key)))
+            }
+        }
+    }
+
+    #[inline(never)]
     fn offload_after(&self, tier: &Tier, request: &Request<'_>, locked: &mut Locked<'static>) {
         let node = self.node;
         let settings = &self.admission.live.settings;
         let bytes_max = if settings.tier_offload_all {
             usize::MAX
-        } else if tier.is_exhausted.load(Ordering::Relaxed)
+        } else if tier.needs_writers.load(Ordering::Relaxed)
             && request.flags.contains(Flags::DENYOOM)
-            && request.argv.bytes_total() as u64 >= settings.tier_value_min
+            && request.argv.bytes_total() as u64
+                >= settings.tier_value_min.max(tier.rare_value_bytes.load(Ordering::Relaxed))
         {
             request.argv.bytes_total() * VALUE_PER_REQUEST_MAX
         } else {
@@ -60,12 +92,11 @@ impl ExecutionContext<'_> {
         if self.conn.pending_effects.is_some() && !slotward_modules::loaded().is_empty() {
             return;
         }
-        let mut indexes = Vec::new();
-        if node.commands.registry().key_indexes(request.id, request.argv, &mut indexes).is_ok() {
-            for index in indexes {
+        let heat = tier.heat.get().filter(|_| !settings.tier_offload_all);
+        for name in self.keys_of(request.id, request.argv) {
+            if heat.is_none_or(|heat| heat.of(node.keyspace.key(name).hash) <= HEAT_MAX / 2) {
                 // The offloading thread tries again.
-                let _result =
-                    self.offload_key(self.conn.db, &request.argv[index], bytes_max, locked);
+                let _result = self.offload_key(self.conn.db, name, bytes_max, locked);
             }
         }
     }

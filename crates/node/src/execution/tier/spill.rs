@@ -12,9 +12,9 @@ use slotward_keyspace::{
 };
 use slotward_node_base::platform::clock;
 use slotward_tier::AppendError;
+use slotward_types::UnixMillis;
 
 use crate::node::live::LiveSettings;
-use crate::node::tier::BEFORE_ALL_EXPIRIES;
 
 const DISK_WAIT: Duration = Duration::from_millis(1);
 /// Keys sampled after a batch of the loader: enough to find the few values among many keys.
@@ -50,7 +50,7 @@ impl<'l> Spill<'l> {
     pub(crate) fn offload(&self, db: DbIndex, key: &Key<'_>, is_stopped: &dyn Fn() -> bool) {
         let attempt = || {
             let mut locked = Locked::from(self.keyspace.lock_blocking(key.slot));
-            let now = BEFORE_ALL_EXPIRIES;
+            let now = UnixMillis(0);
             let limits = &self.live.data.limits;
             Db::new(self.keyspace, &mut locked, db, now, ExpiryPolicy::Ignore, limits).offload(key)
         };
@@ -80,7 +80,7 @@ impl<'l> Spill<'l> {
         let now = clock::unix_now();
         let mut victims = Vec::new();
         self.sampler.lock().sample(self.keyspace, now, (SAMPLED_KEYS, true), |handle, key| {
-            if key.can_offload(sizes, BEFORE_ALL_EXPIRIES) {
+            if key.can_offload(sizes) {
                 victims.push((handle.db, key.key.to_vec()));
             }
         });

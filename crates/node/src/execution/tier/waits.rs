@@ -24,7 +24,7 @@ use crate::node::Node;
 
 /// Other clients and compaction may keep moving a command's values. After this many waits, it reads
 /// the rest itself, so that it cannot starve.
-const ROUNDS_MAX: u8 = 8;
+pub(crate) const ROUNDS_MAX: u8 = 8;
 /// How long a command keeps its records and its permit while it waits for something else.
 const HOLD_TIME_MAX: Duration = Duration::from_millis(250);
 
@@ -83,7 +83,7 @@ impl Held {
 pub(super) fn must_wait_for_memory(node: &Node, maxmemory: u64) -> bool {
     // A writer that offloads its own value needs room in the write buffers.
     let lacks_buffers = |tier: &Tier| {
-        tier.is_exhausted.load(Ordering::Relaxed)
+        tier.needs_writers.load(Ordering::Relaxed)
             && tier.store.is_busy()
             && tier.status() == TierStatus::Working
     };
@@ -201,7 +201,7 @@ fn add_pipelined(batch: &Batch<'_>, buffer: &[u8], index: usize, loads: &mut Loa
             && node.commands.info(id).arity.accepts(argv.len())
             && bytes + lookup.bytes < bytes_max
         {
-            lookup.add_command(id, argv);
+            lookup.add_declared_keys(id, argv);
         }
     }
     loads.needs_memory |= lookup.needs_memory;

@@ -208,6 +208,12 @@ impl Host for ModuleHost<'_, '_> {
         self.check_access(key, false)?;
         let touch: OwnedArgs = [b"TOUCH", key].into_iter().collect();
         self.script.lock_keys(&builtin(self.script.context.node, touch.as_args()))?;
+        // Later accesses to an open key cannot wait for the disk.
+        if self.with_key(key, |db, key| db.needs_disk(key)) {
+            let dump: OwnedArgs = [b"DUMP", key].into_iter().collect();
+            self.script.require_values(&builtin(self.script.context.node, dump.as_args()))?;
+            self.with_key(key, |db, key| db.load(key));
+        }
         self.journal.open_keys.insert(key.into(), touches);
         self.journal.slots.insert(slot_of(key));
         if touches {

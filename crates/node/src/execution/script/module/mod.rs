@@ -22,7 +22,7 @@ use self::host::ModuleHost;
 pub use self::host::node_situation;
 pub(crate) use self::replay::ModuleReplay;
 use super::host::{CallError, ScriptHost, ScriptLocks, Session};
-use super::running::{SavedConnState, wait_for_locks};
+use super::running::{SavedConnState, wait};
 use super::start::{acquire_locks, or_busy};
 use crate::execution::batch::Batch;
 use crate::execution::call::Exec;
@@ -112,7 +112,7 @@ pub(crate) async fn run_locked(
         session.locks.long_guard.get_or_insert_with(|| node.barrier.long_guard());
         *barrier_guard = None;
         let invalidations = node.tracking.take_pending();
-        wait_for_locks(worker, &mut session).await;
+        wait(batch, &mut session).await;
         slotward_node_base::services::tracking::restore_pending(invalidations);
     };
 

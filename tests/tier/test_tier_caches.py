@@ -1,0 +1,105 @@
+"""A full cache keeps its hottest values in memory, and evicts its coldest keys."""
+
+import pytest
+
+from support import tier
+from support.command_table import Client
+from support.harness import eventually
+from support.resp import Status
+from support.tier import MIB, tier_info, tiered, value
+
+LRU = ("--maxmemory-policy", "allkeys-lru")
+
+
+def evicted(node):
+    return node.info("stats")["evicted_keys"]
+
+
+def wait_until_idle(client, key):
+    eventually(lambda: client.call("OBJECT", "IDLETIME", key) >= 2, "the keys to grow old")
+
+
+@pytest.mark.parametrize("policy", ["allkeys-lru", "allkeys-lfu", "allkeys-lrm", "allkeys-random", "volatile-ttl"])
+def test_hot_values_stay_in_memory_once_keys_fill_it(start_node, policy):
+    node = start_node(*tiered(16, "--maxmemory-policy", policy))
+    client, hot = Client(node), [f"hot:{n}" for n in range(100)]
+    names = (f"{n:01000}" for n in range(1_000_000))
+
+    def serve():
+        """Returns how many hot values were offloaded."""
+        sizes = client.pipeline([["MEMORY", "USAGE", key] for key in hot])
+        missing = [key for key, found in zip(hot, client.call("MGET", *hot), strict=True) if found is None]
+        keys = [*missing, *(next(names) for _ in range(200))]
+        assert set(client.pipeline([["SET", key, value(1, 1000), "EX", 9999] for key in keys])) == {Status(b"OK")}
+        return sum(size is not None and size < 100 for size in sizes)
+
+    while evicted(node) < 2000:
+        serve()
+    assert sum(serve() for _ in range(40)) < 200
+    assert tier_info(node)["keys"] > 4000
+
+
+def test_old_offloaded_keys_are_evicted_before_busy_small_ones(start_node):
+    node = start_node(*tiered(16, *LRU))
+    client, prefix = Client(node), b"x" * 1000
+    counters = [["INCR", f"counter:{n}"] for n in range(100)]
+    assert tier.write(client, range(6000), prefix=prefix) == []
+    wait_until_idle(client, prefix + b"5999")
+    start = 6000
+    while evicted(node) < 2000:
+        assert len(set(client.pipeline(counters))) == 1
+        assert tier.write(client, range(start, start + 100), prefix=prefix) == []
+        start += 100
+    assert client.call("EXISTS", *(prefix + b"%d" % n for n in range(6000))) < 4200
+
+
+def test_a_snapshot_costs_a_full_cache_no_new_keys_and_stays_whole(start_node):
+    node = start_node(*tiered(16, *LRU, "--tier-size", "64mb", "--rdbcompression", "no"))
+    client = tier.fill(node, 4500, size=16_000)
+    client.check("SET", "last", 1)
+    wait_until_idle(client, "last")
+    client.check("CONFIG", "SET", "repl-diskless-sync-delay", 0, "repl-backlog-size", "1mb")
+    # A replica that does not read keeps its snapshot running.
+    replica = Client(node)
+    replica.check("REPLCONF", "capa", "eof")
+    replica.check("REPLCONF", "rdb-only", 1)
+    replica.send_all([["SYNC"]])
+    while not (header := replica.file.readline().strip()):
+        pass
+    old = [n for n, found in enumerate(client.pipeline([["EXISTS", f"key:{n}"] for n in range(4500)])) if found]
+
+    assert tier.write(client, range(2000), 16_000, b"new:") == []
+    assert client.call("EXISTS", *(f"new:{n}" for n in range(2000))) > 1900
+    assert client.call("DBSIZE") > 0.9 * len(old) and tier_info(node)["disk_bytes"] <= 64 * MIB
+
+    mark, snapshot = header.removeprefix(b"$EOF:"), bytearray()
+    while not snapshot.endswith(mark):
+        chunk = replica.file.read1(MIB)
+        assert chunk
+        snapshot += chunk
+    node.kill()
+    (node.folder / "dump.rdb").write_bytes(snapshot.removesuffix(mark))
+    node.command += ["--maxmemory-policy", "noeviction"]
+    tier.check(Client(node.start()), old, 16_000)
+    assert node.info("memory")["used_memory_peak"] < 28 * MIB
+
+
+def test_a_cache_without_evictable_keys_uses_the_whole_tier(start_node):
+    node = start_node(*tiered(16, "--tier-size", "64mb", "--maxmemory-policy", "volatile-lru"))
+    client, start = Client(node), 0
+    while (info := tier_info(node))["data_bytes"] < 1.05 * info["usable_bytes"]:
+        client.check("SET", "lock", 1, "EX", 999)
+        assert tier.write(client, range(start, start + 50), 16_000) == []
+        start += 50
+
+
+def test_a_large_value_displaces_few_keys_of_a_full_cache(start_node):
+    node = start_node(*tiered(16, *LRU, "--tier-size", "1gb"))
+    client, start = Client(node), 0
+    while evicted(node) < 2000:
+        assert tier.write(client, range(start, start + 2000), 400, b"x" * 100) == []
+        start += 2000
+    keys = client.call("DBSIZE")
+    for number in range(30):
+        client.check("SET", f"large:{number}", value(number, 200_000))
+    assert client.call("DBSIZE") > 0.9 * keys
