@@ -17,6 +17,8 @@ from .subscribers import Subscribers
 # Small enough to fill in a second, and large enough that a second copy of the data exceeds the plan for memory.
 MAXMEMORY = 56 * MIB
 TIERED_MAXMEMORY, TIER_SIZE = 16 * MIB, 96 * MIB
+# What an empty node uses, and what the buffers of a second region add. They would fill most of a tiered node.
+PROCESS_MEMORY, REGION_BUFFERS = 5 * MIB, 16 * MIB
 REPLICATED = "With replicas and sentinels"
 
 
@@ -56,7 +58,8 @@ class Deployment:
         self.folder = folder
         self.scenario = scenario
         self.settings = settings
-        self.maxmemory = TIERED_MAXMEMORY if scenario.tier else MAXMEMORY
+        tiered_maxmemory = TIERED_MAXMEMORY + REGION_BUFFERS * ("regions" in self.features)
+        self.maxmemory = tiered_maxmemory if scenario.tier else MAXMEMORY
         self.tier_size = TIER_SIZE * scenario.tier
         self.key_options = KeyFile(folder).options if scenario.encryption else ()
         self.sites = [site_class(folder / name, layout, lambda node, name=name: self.node_options(node, name))

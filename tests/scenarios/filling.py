@@ -4,6 +4,7 @@ import time
 
 from . import client
 from .applications.base import LONG_KEY_BYTES
+from .deployments import PROCESS_MEMORY, TIERED_MAXMEMORY
 from .guarantees import MIB
 from .sites import DEADLINE_S
 
@@ -26,7 +27,8 @@ def _fullness(run, master):
     state, maxmemory = client.info(master.port, "memory", "stats", "tier"), run.deployment.maxmemory
     if run.scenario.tier:
         key_bytes = int(state["tier_keys"]) * (_page_bytes(run.shape) - run.shape.value_bytes)
-        share = max(int(state["tier_data_bytes"]) / int(state["tier_usable_bytes"]), key_bytes / maxmemory / KEY_SHARE)
+        share = max(int(state["tier_data_bytes"]) / int(state["tier_usable_bytes"]),
+                    key_bytes / (TIERED_MAXMEMORY - PROCESS_MEMORY) / KEY_SHARE)
     else:
         share = (int(state["used_memory"]) - int(state["mem_not_counted_for_evict"])) / maxmemory
     return share, state["evicted_keys"] != "0"

@@ -20,32 +20,6 @@ class KnownFailure(NamedTuple):
 
 KNOWN_FAILURES = [
     KnownFailure(
-        "A small write to an offloaded value writes all of it to the tier again",
-        "analytics/single/none/noeviction,tier,large-values",
-        {"tier": r"^amplification: A tier"}),
-    KnownFailure(
-        "A full tiered cache reads its hot values from the disk",
-        "cache/single/none/allkeys-lru,full,tier",
-        {"tier evicts": r"of the reads go to the disk"}),
-    KnownFailure(
-        "A tiered cache nearly stops once keys fill its memory",
-        "rate-limiter/single/none/allkeys-lru,full,tier,long-keys",
-        {"tier evicts long-keys": r"was held up"}),
-    KnownFailure(
-        "A full tier evicts new and popular keys, most of all during a snapshot",
-        "cache/single/snapshot/allkeys-lru,full,tier,large-values",
-        {"tier evicts": r"^hit rate"}),
-    KnownFailure(
-        "A node that receives or loads more than its tier has room for keeps the rest in memory",
-        "queue/group/full-sync/noeviction,full,tier,large-values",
-        {"tier full": r"^memory"}),
-    KnownFailure(
-        "A busy or nearly full tier holds or refuses writes, evicts keys, and stops replicas, followers and slot moves",
-        "cache/follower/none/allkeys-lru,full,tier,large-values",
-        {"tier": r"^progress|^errors: OOM|although the data fit",
-         # The master's lease then depends on its replica.
-         "tier no-majority": r"^errors"}),
-    KnownFailure(
         "An active region reports only some of its expired keys",
         "sessions/standby/none/noeviction",
         {"active": r"timers have not fired"}),

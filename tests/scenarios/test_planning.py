@@ -55,7 +55,7 @@ def test_each_known_failure_has_an_example_that_can_show_it():
         example = parse(entry.example)
         traits = [set(words.split()) for words in entry.symptoms]
         assert planning.is_possible(example) and any(each <= example.traits() for each in traits), entry.reason
-        assert all(each & {"tier", "active"} for each in traits), "other faults are fixed, not listed"
+        assert all("active" in each for each in traits), "other faults are fixed, not listed"
 
 
 def test_a_known_failure_excuses_only_itself_and_must_keep_failing(monkeypatch):
