@@ -183,6 +183,11 @@ impl Store {
         found.into_iter().map(|(_, location)| location).collect()
     }
 
+    /// The size of all bases.
+    pub fn base_bytes(&self) -> u64 {
+        self.bases.lock().bytes
+    }
+
     /// The memory of all patches.
     pub fn patch_bytes(&self) -> u64 {
         self.shared.counters.patch_bytes.load(Ordering::Relaxed)

@@ -13,6 +13,8 @@ use super::estimate::Estimate;
 
 /// The share of the offloaded data that eviction may remove before the tier is judged again.
 const EVICTED_PERCENT_PER_CHECK: u64 = 2;
+/// The share of a cache's tier that the bases of values in memory may take from other values.
+const BASES_PERCENT_MAX: u64 = 15;
 /// How long writers wait for a snapshot to release the free space of a full tier.
 const RETAINED_WAIT_MAX: Duration = Duration::from_secs(1);
 /// Stands in for a `disk-timeout-ms` of 0: writers must not wait for ever.
@@ -99,7 +101,9 @@ impl<'n> StatusMonitor<'n> {
         }
         let usage = store.usage();
         let limit = self.cache_limit.update(is_cache, &usage, store.usable_bytes());
-        self.is_cache_full = is_cache && usage.live_bytes >= limit;
+        // New values would otherwise displace the bases, and small changes be written whole.
+        let base_bytes = store.base_bytes().min(percent_of(limit, BASES_PERCENT_MAX));
+        self.is_cache_full = is_cache && usage.live_bytes + base_bytes >= limit;
         if self.is_full() {
             self.on_verdict();
         }
