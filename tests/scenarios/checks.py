@@ -97,6 +97,8 @@ def memory(run, _reference):
         rows.add("A tier's buffers")
     if "follower" in run.deployment.features:
         rows.add("A region that is or may become a follower")
+        if REGION_MEMORY in rows:
+            rows.add(MASTER_MEMORY)
     if "active" not in run.deployment.features:
         rows.discard(REGION_MEMORY)
     for node, peak in run.peaks.memory.items():
@@ -123,12 +125,14 @@ def _measured_periods(run):
 
 def amplification(run, reference):
     log = "Replicas and the AOF" + ", in active regions" * ("active" in run.deployment.features)
+    # Values from the set-up may leave memory for the first time, unless filling has displaced them all.
+    unwritten = 0 if run.scenario.full else run.deployment.maxmemory
     for start, end in _measured_periods(run):
         expected = (reference.log_ratio * (end.request_bytes - start.request_bytes)
                     + end.other_request_bytes - start.other_request_bytes)
         written = {log: max(end.since(start, "master_repl_offset"), default=0),
                    "Another region": end.link_bytes - start.link_bytes,
-                   "A tier": max(end.since(start, "tier_written_bytes"), default=0)}
+                   "A tier": max(end.since(start, "tier_written_bytes"), default=0) - unwritten}
         for destination, size in written.items():
             if size > guarantees.multiple(destination) * expected + BYTES_MARGIN:
                 yield f"{destination}: {size / expected:.0f} times the reference's {int(expected) >> 10} KiB"

@@ -23,7 +23,7 @@ class Failed(Exception):
 
 class Error(NamedTuple):
     at: float
-    # The first word of the reply, or `disconnect`.
+    # The first word of the reply, `disconnect` or `interrupted`.
     code: str
     text: str
     # When the client's previous request ended. A client that was idle since learns of an event late.
@@ -150,6 +150,8 @@ class Client:
             return None
         text = error.decode(errors="replace")
         code = text.removeprefix("EXECABORT Transaction discarded because of: ").partition(" ")[0]
+        if text.startswith("ERR The script was interrupted"):
+            code = "interrupted"
         if code not in ("MOVED", "ASK"):
             self.fail(code, text)
         port = int(text.rpartition(":")[2])

@@ -23,7 +23,7 @@ SLOW_FSYNC_S = 5
 STUCK_SCRIPT = "redis.call('INCR', KEYS[1]) while true do redis.call('EXISTS', KEYS[1]) end"
 
 SNAPSHOT_MEMORY = "A snapshot, AOF rewrite, full sync or backup"
-MASTER_MEMORY = "A master whose replica lags or is in a full sync"
+MASTER_MEMORY = "A master whose replica or follower lags or is in a full sync"
 REGION_MEMORY = "Active regions, while one is unreachable"
 FULL_SYNC_MEMORY = (SNAPSHOT_MEMORY, MASTER_MEMORY)
 
