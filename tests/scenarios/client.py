@@ -65,12 +65,15 @@ class Client:
         self.sent_bytes = 0
         # When the request was sent whose reply is awaited, and to which port.
         self.waiting = None
+        # {port: when it last replied}
+        self._replied_at = {}
         self._idle_since = time.monotonic()
 
     def close(self):
         for connection in self._connections.values():
             connection.close()
         self._connections.clear()
+        self._replied_at.clear()
         self._ports = None
 
     def call(self, *command):
@@ -177,7 +180,10 @@ class Client:
             connection.send(request)
             self.sent_bytes += len(request)
             yield connection
+            self._replied_at[port] = time.monotonic()
         except OSError as error:
+            # One connection can be idle while the client uses others.
+            self._idle_since = min(self._idle_since, self._replied_at.pop(port, self._idle_since))
             self.fail("timeout" if isinstance(error, TimeoutError) else "disconnect", f"{port}: {error}")
         finally:
             self.waiting = None

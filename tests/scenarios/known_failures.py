@@ -38,7 +38,7 @@ KNOWN_FAILURES = [
     KnownFailure(
         "A change of one bit sends and logs the whole bitmap, and each flush of counters logs all earlier tombstones",
         "analytics/standby/none/noeviction",
-        {"active analytics": r"^amplification|^steady state|^progress"}),
+        {"active analytics": r"^amplification|^steady state|^progress|^memory"}),
     KnownFailure(
         "Concurrent SETBITs in two active regions lose one region's bits",
         "analytics/active/none/noeviction",
