@@ -164,10 +164,10 @@ def read_costs(server: harness.Process, depth: int) -> Mapping[str, Callable[[],
             "one read by dd": lambda: disk_read_cost(server)}
 
 
-def ring_read_costs(folder: str, rounds: int) -> None:
-    server = slotward(folder, *TIERED, "--tier-io-uring", "yes").start()
+def blocking_read_costs(folder: str, rounds: int) -> None:
+    server = slotward(folder, *TIERED, "--tier-io-uring", "no").start()
     write(server, KEYS)
-    print("GET with tier-io-uring, µs of CPU time:", medians(read_costs(server, 1), rounds))
+    print("GET without tier-io-uring, µs of CPU time:", medians(read_costs(server, 1), rounds))
     server.stop()
 
 
@@ -234,7 +234,7 @@ def main() -> None:
         in_memory(folder, rounds)
         memory_per_key(folder)
         latency_beside_slow_reads(folder, rounds)
-        ring_read_costs(folder, rounds)
+        blocking_read_costs(folder, rounds)
         offloaded(folder, rounds)
 
 

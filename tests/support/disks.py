@@ -37,7 +37,8 @@ class Disk:
         self.repair()
         process.environment.update(LD_PRELOAD=str(_library()), FAULTY_DISK=str(self._control))
         if only_file:
-            process.environment["FAULTY_FILE"] = only_file
+            # Reads through io_uring would bypass the library.
+            process.environment.update(FAULTY_FILE=only_file, SLOTWARD_TIER_IO_URING="no")
 
     def _set(self, is_hung=False, sync_delay_ms=0, error=0, transfer_delay_ms=0):
         # In place, because the process has the file mapped.

@@ -197,20 +197,3 @@ def test_a_replica_with_a_full_tier_stays_within_its_container(start_node, folde
         tier.wait_same(master, replica)
     finally:
         replica.kill()
-
-
-def test_workers_read_through_io_uring_and_leave_failures_to_the_threads(start_faulty):
-    node = start_faulty("--tier-io-uring", "yes", "--io-threads", 2)
-    client = tier.fill(node, KEYS)
-    tier.check(client, range(KEYS))
-    numbers = on_disk(node)
-    if node.info("server")["multiplexing_api"] == "io_uring":
-        # This stops only the threads' system calls.
-        node.disk.break_down("hung")
-    tier.check(client, numbers[:50])
-    node.disk.repair()
-    eventually(lambda: node.info("memory")["mem_not_counted_for_evict"] < MIB, "the buffers to be released")
-
-    (node.folder / "tier" / f"{FILE}{node.port}").write_bytes(b"")
-    client.send_all([read_command(numbers[50])])
-    assert node.process.wait(30) == 1 and "is lost" in node.log

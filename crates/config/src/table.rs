@@ -335,8 +335,8 @@ settings! {
     tier_value_min: u64 = "tier-value-min", "256" => row(Memory(0, MAX));
     /// Number of threads that read offloaded values.
     tier_threads: u32 = "tier-threads", "8" => row(Int(1, 256)).at_start();
-    /// Let workers that use `io_uring` read small offloaded values themselves.
-    tier_io_uring: bool = "tier-io-uring", "no" => row(Bool).at_start();
+    /// Read small offloaded values through `io_uring`, if the kernel and `io-uring` allow it.
+    tier_io_uring: bool = "tier-io-uring", "yes" => row(Bool).at_start();
     /// Offload every eligible value after every command (for tests).
     tier_offload_all: bool = "tier-offload-all", "no" => row(Bool).hidden();
     /// Replicas ignore `maxmemory`.

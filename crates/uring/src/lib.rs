@@ -3,7 +3,7 @@
 //! With `epoll`, an unpipelined command costs two system calls: a read and a write. Here multishot
 //! receives fill provided buffers, and all replies of a round are submitted in one call. The crate
 //! is independent of RESP. The runtime still sleeps in `epoll`, with the ring as one of its
-//! descriptors. Small reads of files can use the same ring.
+//! descriptors. A [`FileRing`] is a separate ring, whose thread reads files for the others.
 //!
 //! **Invariants:** bytes arrive in order and exactly once, on either read path. An unread socket
 //! soon stops receiving, and its excess data waits in the ring's buffers, not on the heap. The
@@ -17,8 +17,8 @@ mod ring;
 mod socket;
 mod state;
 
-pub use files::FileRead;
-pub use ring::{Ring, has_ring, read_file, reap};
+pub use files::{FileQueue, FileRead, FileRing};
+pub use ring::{Ring, reap};
 pub use socket::Socket;
 
 #[cfg(test)]

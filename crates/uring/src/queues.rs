@@ -12,7 +12,6 @@ use io_uring::{IoUring, cqueue, opcode, squeue};
 
 use crate::backlog::Backlog;
 use crate::buffers::{Buffers, FilledBuffer, GROUP};
-use crate::files::{FileRead, FileReads};
 use crate::state::{BULK_BYTES, ReadState, State, WriteState};
 
 const SQ_ENTRIES: u32 = 256;
@@ -20,9 +19,6 @@ const SQ_ENTRIES: u32 = 256;
 const CQ_ENTRIES: u32 = 1024;
 /// A round's replies are submitted early once they reach this size.
 const OUTGOING_BYTES_MAX: usize = 128 << 10;
-
-/// Marks the `user_data` of a file's read. The other bits are its index.
-const FILE_TAG: u64 = 1 << 63;
 
 /// A socket's index in the table.
 pub(crate) type Index = usize;
@@ -59,7 +55,6 @@ pub(crate) struct Queues {
     backlog: Backlog,
     sockets: Vec<Option<State>>,
     vacant: Vec<Index>,
-    file_reads: FileReads,
     /// The replies of this round, concatenated.
     outgoing: Vec<u8>,
     /// The socket and range of each reply.
@@ -91,7 +86,6 @@ impl Queues {
             backlog: Backlog::default(),
             sockets: Vec::new(),
             vacant: Vec::new(),
-            file_reads: FileReads::default(),
             outgoing: Vec::new(),
             sends: Vec::new(),
             sends_in_flight: 0,
@@ -213,16 +207,6 @@ impl Queues {
         self.wake_submitter();
     }
 
-    /// Queues a read for the next submission.
-    pub(crate) fn read_file(&mut self, read: Box<dyn FileRead>) {
-        if self.file_reads.is_full() {
-            return read.finish(false);
-        }
-        let (index, request) = self.file_reads.insert(read);
-        self.enqueue(&request.user_data(FILE_TAG | index as u64));
-        self.wake_submitter();
-    }
-
     /// Whether there are requests to submit or overflowed completions to fetch.
     pub(crate) fn has_work(&mut self) -> bool {
         !self.sends.is_empty() || self.has_requests()
@@ -265,11 +249,11 @@ impl Queues {
             self.enqueue(&send.build().user_data(Request::Send.tag(index)));
         }
         self.sends = sends;
-        self.enter(0);
+        enter(&self.ring, 0);
         self.reap();
         // Non-blocking sends should be complete by now. Make sure before reusing their buffer.
         while self.sends_in_flight > 0 {
-            self.enter(1);
+            enter(&self.ring, 1);
             self.reap();
         }
         self.outgoing.clear();
@@ -291,10 +275,6 @@ impl Queues {
     }
 
     fn on_completion(&mut self, completion: &cqueue::Entry) {
-        if completion.user_data() & FILE_TAG != 0 {
-            let index = (completion.user_data() & !FILE_TAG) as usize;
-            return self.file_reads.finish(index, completion.result());
-        }
         let (index, request) = Request::from_tag(completion.user_data());
         let result = completion.result();
         let is_last = !cqueue::more(completion.flags());
@@ -345,19 +325,9 @@ impl Queues {
     fn enqueue(&mut self, entry: &squeue::Entry) {
         // SAFETY: a request refers only to its socket, which stays open until its last completion,
         // and to bytes of `outgoing`, which `submit` leaves unchanged until the sends complete.
-        // `file_reads` keeps the file and the buffer of a read until its completion.
         while unsafe { self.ring.submission().push(entry) }.is_err() {
-            self.enter(0);
+            enter(&self.ring, 0);
             self.completed.extend(self.ring.completion());
-        }
-    }
-
-    /// Calls `io_uring_enter` once. The caller retries if needed.
-    fn enter(&mut self, completions: usize) {
-        if let Err(error) = self.ring.submit_and_wait(completions) {
-            let transient = [libc::EINTR, libc::EAGAIN, libc::EBUSY, libc::ENOMEM];
-            let is_transient = error.raw_os_error().is_some_and(|code| transient.contains(&code));
-            assert!(is_transient, "io_uring_enter failed: {error}");
         }
     }
 
@@ -376,5 +346,14 @@ impl Drop for Queues {
         let _none_left = self.ring.submitter().register_sync_cancel(None, CancelBuilder::any());
         let unregistered = self.ring.submitter().unregister_buf_ring(GROUP);
         unregistered.expect("failed to unregister the buffer ring");
+    }
+}
+
+/// Calls `io_uring_enter` once. The caller retries if needed.
+pub(crate) fn enter(ring: &IoUring, completions: usize) {
+    if let Err(error) = ring.submit_and_wait(completions) {
+        let transient = [libc::EINTR, libc::EAGAIN, libc::EBUSY, libc::ENOMEM];
+        let is_transient = error.raw_os_error().is_some_and(|code| transient.contains(&code));
+        assert!(is_transient, "io_uring_enter failed: {error}");
     }
 }

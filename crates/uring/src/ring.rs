@@ -14,7 +14,6 @@ use std::task::{Context, Poll, Wake, Waker};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
-use crate::files::FileRead;
 use crate::queues::Queues;
 use crate::socket::Socket;
 
@@ -57,19 +56,6 @@ impl Ring {
 pub fn reap() {
     if let Ok(Some(queues)) = THREAD_RING.try_with(|queues| queues.borrow().upgrade()) {
         queues.borrow_mut().reap();
-    }
-}
-
-/// Whether this thread has a ring.
-pub fn has_ring() -> bool {
-    THREAD_RING.with_borrow(|queues| queues.strong_count() > 0)
-}
-
-/// Queues a read on this thread's ring. It fails at once if there is no ring, or no room in it.
-pub fn read_file(read: Box<dyn FileRead>) {
-    match THREAD_RING.with_borrow(Weak::upgrade) {
-        Some(queues) => queues.borrow_mut().read_file(read),
-        None => read.finish(false),
     }
 }
 

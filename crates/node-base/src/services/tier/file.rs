@@ -18,8 +18,9 @@ use rustix::fs::{FallocateFlags, OFlags, fallocate, fcntl_getfl, fcntl_setfl};
 use rustix::io::Errno;
 use slotward_config::Settings;
 use slotward_tier::{Device, PAGE_BYTES, ReadRequest};
+use slotward_uring::FileQueue;
 
-use super::Tier;
+use super::{Tier, ring};
 use crate::platform::file_system::FileSystem;
 use crate::platform::threads::{Wakeup, pin_to_cpus};
 use crate::services::disk_health::{DiskHealth, DiskUser};
@@ -33,9 +34,9 @@ const MEASURE_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) struct TierFile {
     pub(super) file: File,
-    /// Whether workers read through their `io_uring`.
-    pub(super) uses_ring: bool,
-    /// The memory of the reads that the rings have in flight.
+    /// The queue of the thread that reads through `io_uring`, if there is one.
+    pub(super) ring: Option<Arc<FileQueue>>,
+    /// The memory of the reads that it has in flight.
     pub(super) ring_bytes: AtomicU64,
     path: PathBuf,
     /// The size of its file system.
@@ -72,7 +73,7 @@ impl TierFile {
         }
         Ok(Arc::new(TierFile {
             file,
-            uses_ring: settings.tier_io_uring,
+            ring: ring::start(settings)?,
             ring_bytes: AtomicU64::new(0),
             path,
             disk_bytes: file_system.total_bytes,
