@@ -13,11 +13,11 @@ use slotward_tls::{Session, Tls, TlsConfigs};
 use tokio::io::ReadBuf;
 
 static RULES: LazyLock<Arc<TlsConfigs>> = LazyLock::new(|| {
-    let folder = std::env::temp_dir().join(format!("slotward-fuzz-{}", std::process::id()));
-    std::fs::create_dir_all(&folder).expect("there is a folder for such things");
+    let directory = std::env::temp_dir().join(format!("slotward-fuzz-{}", std::process::id()));
+    std::fs::create_dir_all(&directory).expect("there is a directory for such things");
     let made = rcgen::generate_simple_self_signed(["node".to_owned()]).expect("a certificate");
     let file = |name: &str, text: String| {
-        let path = folder.join(name).display().to_string();
+        let path = directory.join(name).display().to_string();
         std::fs::write(&path, text).expect("it can be written");
         path
     };
@@ -33,7 +33,7 @@ static RULES: LazyLock<Arc<TlsConfigs>> = LazyLock::new(|| {
     ];
     config.set(&settings, true).expect("the settings are sound");
     let rules = Tls::new(config.settings()).expect("the files are sound").configs();
-    std::fs::remove_dir_all(&folder).expect("it is ours");
+    std::fs::remove_dir_all(&directory).expect("it is ours");
     rules.expect("TLS is wanted")
 });
 

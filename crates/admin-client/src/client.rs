@@ -60,7 +60,7 @@ pub struct TlsOptions {
     #[arg(long, global = true, value_name = "FILE", help_heading = TLS_HEADING)]
     cacert: Option<String>,
     /// Directory with trusted CA certificates
-    #[arg(long, global = true, value_name = "FOLDER", help_heading = TLS_HEADING)]
+    #[arg(long, global = true, value_name = "DIR", help_heading = TLS_HEADING)]
     cacertdir: Option<String>,
     /// Client certificate
     #[arg(long, global = true, value_name = "FILE", help_heading = TLS_HEADING)]

@@ -10,7 +10,7 @@ use clap::Args;
 use slotward_admin_client::output::{report, warn};
 use slotward_admin_client::stop;
 use slotward_encryption::{KeySet, key_store};
-use slotward_system::sync_folder;
+use slotward_system::sync_directory;
 
 const CHUNK_BYTES: u64 = 1 << 20;
 
@@ -91,7 +91,7 @@ pub fn decrypt(options: &Decrypt) -> anyhow::Result<()> {
     let copy = staging.join("copy");
     let outcome = copy_tree(&source, &copy).and_then(|files| {
         fs::rename(&copy, &target)
-            .and_then(|()| sync_folder(&parent))
+            .and_then(|()| sync_directory(&parent))
             .with_context(cannot_create)?;
         Ok(files)
     });
@@ -126,7 +126,7 @@ fn copy_tree(source: &Path, target: &Path) -> anyhow::Result<u64> {
         let entry = entry?;
         files += copy_tree(&entry.path(), &target.join(entry.file_name()))?;
     }
-    sync_folder(target)?;
+    sync_directory(target)?;
     Ok(files)
 }
 
@@ -150,5 +150,5 @@ fn create_private(path: &Path) -> io::Result<File> {
 }
 
 fn sync_parent(path: &Path) -> io::Result<()> {
-    path.parent().map_or(Ok(()), sync_folder)
+    path.parent().map_or(Ok(()), sync_directory)
 }

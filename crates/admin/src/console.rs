@@ -38,7 +38,7 @@ pub(crate) struct Options {
     )]
     sentinel_pass: Option<String>,
     /// Serve the web assets from this directory, for development
-    #[arg(long, value_name = "FOLDER", hide = true)]
+    #[arg(long, value_name = "DIR", hide = true)]
     page: Option<PathBuf>,
 }
 

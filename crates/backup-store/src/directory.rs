@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use anyhow::Context;
 use slotward_persistence::{Disk, Replacement};
-use slotward_system::{Folder, sync_folder};
+use slotward_system::{Directory, sync_directory};
 
 use super::{Store, StoredObject, Upload};
 
@@ -61,7 +61,7 @@ fn make_directory(path: &Path) -> io::Result<()> {
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
         _ => {}
     }
-    sync_folder(parent)
+    sync_directory(parent)
 }
 
 impl Store for DirectoryStore {
@@ -72,7 +72,7 @@ impl Store for DirectoryStore {
         make_directory(directory).with_context(context)?;
         let name =
             path.file_name().and_then(|name| name.to_str()).with_context(context)?.to_owned();
-        let disk: Arc<dyn Disk> = Arc::new(Folder::new(directory));
+        let disk: Arc<dyn Disk> = Arc::new(Directory::new(directory));
         let file = Replacement::begin(disk, &format!("{name}{UNFINISHED_SUFFIX}"))
             .with_context(context)?;
         Ok(Box::new(DirectoryUpload {
@@ -90,7 +90,7 @@ impl Store for DirectoryStore {
             let mut file = File::create_new(&path)?;
             let written = file.write_all(content).and_then(|()| file.sync_all());
             written.inspect_err(|_| drop(fs::remove_file(&path)))?;
-            sync_folder(directory)
+            sync_directory(directory)
         };
         match create() {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(false),

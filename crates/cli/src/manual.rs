@@ -21,7 +21,7 @@ pub(crate) struct Completions {
 #[derive(Debug, clap::Args)]
 pub(crate) struct ManPages {
     /// An existing output directory
-    folder: PathBuf,
+    directory: PathBuf,
 }
 
 /// Prints the shell completion script.
@@ -34,8 +34,8 @@ pub(crate) fn completions(mut program: clap::Command, options: &Completions) -> 
 
 /// Writes a page for the program and for each of its commands.
 pub(crate) fn man_pages(program: clap::Command, options: &ManPages) -> ExitCode {
-    let result = clap_mangen::generate_to(program, &options.folder);
-    report(result.with_context(|| format!("{} cannot be written to", options.folder.display())))
+    let result = clap_mangen::generate_to(program, &options.directory);
+    report(result.with_context(|| format!("{} cannot be written to", options.directory.display())))
 }
 
 fn report(result: anyhow::Result<()>) -> ExitCode {

@@ -61,7 +61,7 @@ fn try_run(role: Role, arguments: &[String]) -> anyhow::Result<()> {
     log::handle_sighup()?;
     // Make the path absolute before the process changes to its data directory.
     let file = fs::canonicalize(&file).map_or(file, |path| path.display().to_string());
-    let config = resolve_gateways(prepare_folder(role, config)?)?;
+    let config = resolve_gateways(prepare_directory(role, config)?)?;
     let settings = Arc::clone(config.settings());
     log::init(&settings)?;
     // Restrict the config file's permissions: version 0.2 wrote passwords to it without doing so.
@@ -216,13 +216,13 @@ fn read_files(path: &str) -> Result<Vec<(String, Vec<u8>)>, String> {
         return Ok(vec![(path.to_owned(), read_file(path)?)]);
     }
     let path = Path::new(path);
-    let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty());
-    let folder = folder.unwrap_or(Path::new("."));
+    let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
+    let parent = parent.unwrap_or(Path::new("."));
     let pattern = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
-    let entries = match fs::read_dir(folder) {
+    let entries = match fs::read_dir(parent) {
         // As in Redis, a pattern without matches is not an error.
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Vec::new()),
-        entries => entries.map_err(|error| format!("{}: {error}", folder.display()))?,
+        entries => entries.map_err(|error| format!("{}: {error}", parent.display()))?,
     };
     let mut names: Vec<String> = entries
         .filter_map(|entry| entry.ok()?.file_name().into_string().ok())
@@ -231,7 +231,7 @@ fn read_files(path: &str) -> Result<Vec<(String, Vec<u8>)>, String> {
     names.sort();
     names
         .into_iter()
-        .map(|name| folder.join(name).display().to_string())
+        .map(|name| parent.join(name).display().to_string())
         .map(|path| read_file(&path).map(|text| (path, text)))
         .collect()
 }
@@ -248,7 +248,7 @@ fn read_file(path: &str) -> Result<Vec<u8>, String> {
 }
 
 /// Makes `dir` absolute, and checks that it is writable if anything will be stored there.
-fn prepare_folder(role: Role, mut config: Config) -> anyhow::Result<Config> {
+fn prepare_directory(role: Role, mut config: Config) -> anyhow::Result<Config> {
     let dir = config.settings().dir.clone();
     let dir_error = || format!("the directory '{dir}' (option 'dir') cannot be used");
     fs::create_dir_all(&dir).with_context(dir_error)?;

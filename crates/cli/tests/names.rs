@@ -31,16 +31,18 @@ fn redis_names_select_the_redis_command_line() {
 
 #[test]
 fn packages_get_man_pages_and_completions_of_every_command() {
-    let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join("man");
-    std::fs::create_dir_all(&folder).expect("a directory for the pages");
-    let written = run_as("slotward", &["man-pages", folder.to_str().expect("a path in UTF-8")]);
+    let directory = Path::new(env!("CARGO_TARGET_TMPDIR")).join("man");
+    std::fs::create_dir_all(&directory).expect("a directory for the pages");
+    let written = run_as("slotward", &["man-pages", directory.to_str().expect("a path in UTF-8")]);
     assert!(written.status.success(), "{written:?}");
     for name in ["slotward", "slotward-server", "slotward-cluster-form", "slotward-backup"] {
-        let page = std::fs::read_to_string(folder.join(name).with_extension("1"));
+        let page = std::fs::read_to_string(directory.join(name).with_extension("1"));
         assert!(page.is_ok_and(|page| page.contains(".SH OPTIONS")), "{name}");
     }
-    let missing = run_as("slotward", &["man-pages", "/no/such/folder"]);
-    assert!(String::from_utf8_lossy(&missing.stderr).contains("/no/such/folder cannot be written"));
+    let missing = run_as("slotward", &["man-pages", "/no/such/directory"]);
+    assert!(
+        String::from_utf8_lossy(&missing.stderr).contains("/no/such/directory cannot be written")
+    );
     for shell in ["bash", "zsh", "fish"] {
         let script = run_as("slotward", &["completions", shell]);
         assert!(String::from_utf8_lossy(&script.stdout).contains("rebalance"), "{shell}");

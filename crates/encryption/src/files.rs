@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::{fs, io};
 
 use slotward_persistence::{Disk, FileSink, FileSource};
-use slotward_system::Folder;
+use slotward_system::Directory;
 
 use crate::disk::EncryptedDisk;
 use crate::format::{FileKind, damaged_header};
@@ -14,7 +14,7 @@ use crate::writer::FrameWriter;
 
 impl KeyStore {
     /// Wraps a real directory.
-    pub fn disk(self: &Arc<Self>, folder: Folder) -> EncryptedDisk {
+    pub fn disk(self: &Arc<Self>, folder: Directory) -> EncryptedDisk {
         let directory = folder.as_path().to_owned();
         EncryptedDisk::new(Arc::new(folder), &directory, self)
     }
@@ -25,7 +25,7 @@ impl KeyStore {
     /// On an I/O error, or if its key is missing.
     pub fn open(self: &Arc<Self>, path: &Path) -> io::Result<Box<dyn FileSource>> {
         let (directory, name) = split(path)?;
-        self.disk(Folder::new(directory)).open(name)
+        self.disk(Directory::new(directory)).open(name)
     }
 
     /// Creates a file, truncating any existing one.
@@ -34,7 +34,7 @@ impl KeyStore {
     /// Any I/O error.
     pub fn create(self: &Arc<Self>, path: &Path) -> io::Result<Box<dyn FileSink>> {
         let (directory, name) = split(path)?;
-        self.disk(Folder::new(directory)).create(name)
+        self.disk(Directory::new(directory)).create(name)
     }
 
     /// Removes a file. After [`fs::remove_file`], a running conversion could bring it back.
@@ -43,7 +43,7 @@ impl KeyStore {
     /// Any I/O error.
     pub fn remove(self: &Arc<Self>, path: &Path) -> io::Result<()> {
         let (directory, name) = split(path)?;
-        self.disk(Folder::new(directory)).remove(name)
+        self.disk(Directory::new(directory)).remove(name)
     }
 
     /// Reads a file that [`KeyStore::replace`] has written.

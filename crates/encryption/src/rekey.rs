@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use slotward_system::{Folder, sync_folder};
+use slotward_system::{Directory, sync_directory};
 
 use crate::convert::CONVERSION_SUFFIX;
 use crate::disk::cipher_for;
@@ -182,7 +182,7 @@ impl KeyStore {
         }
         // The old key may be deleted next, so a crash must not bring back a file that was removed.
         for directory in directories(&self.known_paths()) {
-            match sync_folder(directory) {
+            match sync_directory(directory) {
                 Err(error) if error.kind() != ErrorKind::NotFound => {
                     return Err(format!("cannot fsync {}: {error}", directory.display()));
                 }
@@ -197,7 +197,7 @@ impl KeyStore {
         check_free_space(path)?;
         let modified = fs::metadata(path).and_then(|file| file.modified());
         // The copy gets the original's permissions when it is renamed.
-        self.disk(Folder::private(directory)).convert(name)?;
+        self.disk(Directory::private(directory)).convert(name)?;
         // Operators go by the age of a snapshot, and so does the warning about an outdated AOF.
         let _best_effort = modified.and_then(|time| File::open(path)?.set_modified(time));
         Ok(())

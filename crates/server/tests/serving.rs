@@ -21,11 +21,11 @@ impl Server {
         let number = NUMBER.fetch_add(1, Ordering::Relaxed);
         // Use a fresh directory: a node loads any data it finds.
         let name = format!("slotward-{}-{number}", std::process::id());
-        let folder = std::env::temp_dir().join(name);
-        let path = folder.join("socket");
+        let directory = std::env::temp_dir().join(name);
+        let path = directory.join("socket");
         let mut arguments: Vec<String> = ["--port", "0", "--io-threads", "2", "--dir"]
             .into_iter()
-            .chain([folder.to_str().expect("a path in UTF-8"), "--unixsocket"])
+            .chain([directory.to_str().expect("a path in UTF-8"), "--unixsocket"])
             .chain([path.to_str().expect("a path in UTF-8")])
             .chain(options.iter().copied())
             .map(str::to_owned)

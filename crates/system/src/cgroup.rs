@@ -39,9 +39,10 @@ fn memory_limit(read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
             has(controllers, controller).then_some(path)
         })?;
         // A container without a cgroup namespace has its own group as the root of the mount.
-        let folders = Path::new(group).strip_prefix(root).ok()?.ancestors();
-        let folders = folders.map(|folder| Path::new(&mount_point).join(folder));
-        let files = folders.flat_map(|folder| names.iter().map(move |name| folder.join(name)));
+        let directories = Path::new(group).strip_prefix(root).ok()?.ancestors();
+        let directories = directories.map(|directory| Path::new(&mount_point).join(directory));
+        let files =
+            directories.flat_map(|directory| names.iter().map(move |name| directory.join(name)));
         files.filter_map(|file| read(&file)?.trim().parse::<u64>().ok()).min()
     };
     mounts.lines().filter_map(limit_in).min()

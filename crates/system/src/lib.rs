@@ -1,6 +1,6 @@
 //! Operating system utilities shared by nodes, sentinels and tools.
 //!
-//! Provides atomic file replacement ([`replace()`], and [`Folder`] for streamed writes), the pid
+//! Provides atomic file replacement ([`replace()`], and [`Directory`] for streamed writes), the pid
 //! file, the open file limit and connection rejection at that limit, randomness, and the log format
 //! and context. Independent of the settings.
 //!
@@ -9,7 +9,7 @@
 
 mod cgroup;
 mod descriptors;
-mod folder;
+mod directory;
 mod keepalive;
 mod log;
 mod pid_file;
@@ -19,14 +19,14 @@ mod seccomp;
 
 pub use cgroup::{cgroup_memory_limit, safe_maxmemory};
 pub use descriptors::{SpareDescriptor, raise_open_files};
-pub use folder::Folder;
+pub use directory::Directory;
 pub use keepalive::set_keepalive;
 pub use log::{LogContext, LogFormat, log_context, log_format, set_log_context, set_log_format};
 pub use pid_file::PidFile;
 pub use random::{fill_random, random_bytes};
 pub use replace::{
     is_same_file, make_private, remove_temp_file, replace, replace_private, resolve_symlinks,
-    sync_folder,
+    sync_directory,
 };
 pub use seccomp::{may_schedule, probe_syscall_filter, set_nice};
 

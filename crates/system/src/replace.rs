@@ -90,7 +90,7 @@ pub fn resolve_symlinks(path: &Path) -> io::Result<PathBuf> {
     let mut path = path.to_owned();
     for _ in 0..LINKS_MAX {
         match fs::read_link(&path) {
-            Ok(target) => path = folder_of(&path).join(target),
+            Ok(target) => path = directory_of(&path).join(target),
             // Not a link, or missing.
             Err(_) => return Ok(path),
         }
@@ -135,25 +135,25 @@ fn replace_by_rename(path: &Path, bytes: &[u8], new_mode: u32) -> io::Result<()>
         let _remains = fs::remove_file(&temporary);
         return Err(error);
     }
-    sync_folder(folder_of(path))
+    sync_directory(directory_of(path))
 }
 
 /// Fsyncs a directory, making file creations and removals durable.
 ///
 /// # Errors
 /// When the disk fails.
-pub fn sync_folder(folder: &Path) -> io::Result<()> {
-    let is_cwd = folder.as_os_str().is_empty();
-    File::open(if is_cwd { Path::new(".") } else { folder })?.sync_all()
+pub fn sync_directory(directory: &Path) -> io::Result<()> {
+    let is_cwd = directory.as_os_str().is_empty();
+    File::open(if is_cwd { Path::new(".") } else { directory })?.sync_all()
 }
 
-pub(crate) fn folder_of(path: &Path) -> &Path {
-    path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."))
+pub(crate) fn directory_of(path: &Path) -> &Path {
+    path.parent().filter(|directory| !directory.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
 fn temp_path(path: &Path) -> PathBuf {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
-    folder_of(path).join(format!(".{name}.tmp"))
+    directory_of(path).join(format!(".{name}.tmp"))
 }
 
 /// Exclusively creates and locks the temporary file.
@@ -236,13 +236,13 @@ mod tests {
 
     use super::*;
 
-    struct Folder(PathBuf);
+    struct Directory(PathBuf);
 
-    impl Folder {
-        fn new(name: &str) -> Folder {
+    impl Directory {
+        fn new(name: &str) -> Directory {
             let path = std::env::temp_dir().join(format!("slotward-{name}-{}", std::process::id()));
             fs::create_dir_all(&path).unwrap();
-            Folder(path)
+            Directory(path)
         }
 
         fn names(&self) -> Vec<String> {
@@ -254,7 +254,7 @@ mod tests {
         }
     }
 
-    impl Drop for Folder {
+    impl Drop for Directory {
         fn drop(&mut self) {
             fs::remove_dir_all(&self.0).unwrap();
         }
@@ -262,11 +262,11 @@ mod tests {
 
     #[test]
     fn preserves_permissions_and_symlinks() {
-        let folder = Folder::new("replace");
-        let (file, link) = (folder.0.join("kept"), folder.0.join("link"));
-        fs::create_dir(folder.0.join("below")).unwrap();
+        let directory = Directory::new("replace");
+        let (file, link) = (directory.0.join("kept"), directory.0.join("link"));
+        fs::create_dir(directory.0.join("below")).unwrap();
         symlink("below/../link2", &link).unwrap();
-        symlink("kept", folder.0.join("link2")).unwrap();
+        symlink("kept", directory.0.join("link2")).unwrap();
         replace(&link, b"first").unwrap();
         assert_eq!(fs::read(&file).unwrap(), b"first", "a link may be there before its file");
         for mode in [0o600, 0o640, 0o666, 0o444] {
@@ -275,19 +275,21 @@ mod tests {
             assert_eq!(fs::metadata(&file).unwrap().mode() & 0o7777, mode);
         }
         assert_eq!(fs::read(&link).unwrap(), b"next");
-        assert_eq!(folder.names(), ["below", "kept", "link", "link2"]);
-        symlink("round", folder.0.join("round")).unwrap();
-        assert!(replace(&folder.0.join("round"), b"").unwrap_err().to_string().contains("links"));
+        assert_eq!(directory.names(), ["below", "kept", "link", "link2"]);
+        symlink("round", directory.0.join("round")).unwrap();
+        assert!(
+            replace(&directory.0.join("round"), b"").unwrap_err().to_string().contains("links")
+        );
     }
 
     #[test]
     fn only_stale_temp_files_are_removed() {
-        let folder = Folder::new("remains");
-        let (file, temporary) = (folder.0.join("kept"), folder.0.join(".kept.tmp"));
+        let directory = Directory::new("remains");
+        let (file, temporary) = (directory.0.join("kept"), directory.0.join(".kept.tmp"));
         fs::write(&temporary, b"half of it, and longer than what comes").unwrap();
         replace(&file, b"whole").unwrap();
         assert_eq!(
-            (fs::read(&file).unwrap(), folder.names()),
+            (fs::read(&file).unwrap(), directory.names()),
             (b"whole".to_vec(), vec!["kept".to_owned()])
         );
         let other = create_locked(&temporary, PRIVATE_MODE).unwrap();
@@ -295,13 +297,13 @@ mod tests {
         assert!(temporary.exists(), "it is still being written");
         drop(other);
         remove_temp_file(&file).unwrap();
-        assert_eq!(folder.names(), ["kept"]);
+        assert_eq!(directory.names(), ["kept"]);
     }
 
     #[test]
     fn concurrent_replacements_leave_one_version() {
-        let folder = Folder::new("together");
-        let file = folder.0.join("kept");
+        let directory = Directory::new("together");
+        let file = directory.0.join("kept");
         std::thread::scope(|scope| {
             for byte in b'a'..b'i' {
                 let file = &file;
@@ -312,13 +314,13 @@ mod tests {
         });
         let kept = fs::read(&file).unwrap();
         assert_eq!(kept, vec![kept[0]; 1900]);
-        assert_eq!(folder.names(), ["kept"]);
+        assert_eq!(directory.names(), ["kept"]);
     }
 
     #[test]
     fn overwrite_sets_the_new_length() {
-        let folder = Folder::new("over");
-        let file = folder.0.join("kept");
+        let directory = Directory::new("over");
+        let file = directory.0.join("kept");
         fs::write(&file, b"a long one").unwrap();
         for bytes in [&b"short"[..], b"", b"longer than it was"] {
             overwrite(&file, &mut &bytes[..], bytes.len() as u64).unwrap();

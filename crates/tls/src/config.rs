@@ -217,14 +217,14 @@ fn order_chain(
 pub(crate) fn anchors(
     provider: &CryptoProvider,
     file: &str,
-    folder: &str,
+    directory: &str,
 ) -> Result<Option<Arc<Anchors>>, TlsError> {
     let mut trusted: Vec<CertificateDer<'static>> = Vec::new();
     if !file.is_empty() {
         trusted = files::certificates(Path::new(file))?;
     }
-    if !folder.is_empty() {
-        trusted.extend(files::certificates_in_dir(Path::new(folder))?);
+    if !directory.is_empty() {
+        trusted.extend(files::certificates_in_dir(Path::new(directory))?);
     }
     if trusted.is_empty() {
         return Ok(None);

@@ -128,9 +128,9 @@ fn bytes(random: &mut Random, len: usize) -> Vec<u8> {
 
 #[test]
 fn data_arrives_in_order_with_any_chunking() {
-    let folder = CertDir::new("order");
+    let directory = CertDir::new("order");
     for (seed, versions) in (0..24).zip(["TLSv1.2", "TLSv1.3"].into_iter().cycle()) {
-        let rules = Tls::new(&folder.settings(&[("tls-protocols", versions)])).unwrap();
+        let rules = Tls::new(&directory.settings(&[("tls-protocols", versions)])).unwrap();
         let rules = rules.configs().unwrap();
         let mut random = Random(seed);
         let line = |capacity| Pipe { bytes: VecDeque::new(), capacity, random: Random(seed + 100) };
@@ -162,8 +162,8 @@ fn data_arrives_in_order_with_any_chunking() {
 
 #[test]
 fn a_failed_reload_keeps_the_configuration() {
-    let folder = CertDir::new("wrong");
-    let tls = Tls::new(&folder.settings(&[])).unwrap();
+    let directory = CertDir::new("wrong");
+    let tls = Tls::new(&directory.settings(&[])).unwrap();
     let before = tls.configs().unwrap();
     let other = CertDir::new("other");
     let key = other.0.join("node.key").display().to_string();
@@ -175,7 +175,7 @@ fn a_failed_reload_keeps_the_configuration() {
         ("no such version", ("tls-protocols", "SSLv3"), "unknown version"),
         ("no such cipher", ("tls-ciphers", "RC4"), "names no cipher"),
     ] {
-        let error = tls.reload(&folder.settings(&[change])).unwrap_err().to_string();
+        let error = tls.reload(&directory.settings(&[change])).unwrap_err().to_string();
         assert!(error.contains(words), "{why}: {error}");
         assert!(std::sync::Arc::ptr_eq(&tls.configs().unwrap(), &before), "{why}");
     }

@@ -40,7 +40,7 @@ pub struct Options {
     #[arg(long)]
     quick: bool,
     /// Scratch directory with space for one backup plus one shard
-    #[arg(long, value_name = "FOLDER")]
+    #[arg(long, value_name = "DIR")]
     scratch: Option<PathBuf>,
     #[command(flatten)]
     modules: ModuleOptions,

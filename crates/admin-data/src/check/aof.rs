@@ -11,7 +11,7 @@ use slotward_config::{Config, Sources};
 use slotward_encryption::{EncryptedDisk, key_store};
 use slotward_persistence::aof::{AofCheckReport, Manifest, Verdict, check};
 use slotward_persistence::{Disk, truncate_with_backup};
-use slotward_system::Folder;
+use slotward_system::Directory;
 
 /// The default AOF directory.
 const DEFAULT_AOF_DIR: &str = "appendonlydir";
@@ -166,7 +166,7 @@ fn find_files(path: &Path) -> anyhow::Result<AofFiles> {
     if path.is_dir() {
         let inner = path.join(DEFAULT_AOF_DIR);
         let directory = if inner.is_dir() { inner } else { path.to_owned() };
-        let names = Folder::new(&directory).names()?;
+        let names = Directory::new(&directory).names()?;
         let manifests: Vec<&String> =
             names.iter().filter(|name| name.ends_with(".manifest")).collect();
         return match manifests[..] {
@@ -186,7 +186,7 @@ fn find_files(path: &Path) -> anyhow::Result<AofFiles> {
     }
     let names = vec![name.to_owned()];
     Ok(AofFiles {
-        disk: key_store().disk(Folder::new(directory)),
+        disk: key_store().disk(Directory::new(directory)),
         directory: directory.to_owned(),
         names,
         is_complete: !name.ends_with(".incr.aof"),
@@ -199,7 +199,7 @@ fn from_manifest(directory: &Path, name: &str) -> anyhow::Result<AofFiles> {
     let manifest = Manifest::parse(&bytes).with_context(|| path.display().to_string())?;
     let names = manifest.parts().map(|part| part.name.clone()).collect();
     Ok(AofFiles {
-        disk: key_store().disk(Folder::new(directory)),
+        disk: key_store().disk(Directory::new(directory)),
         directory: directory.to_owned(),
         names,
         is_complete: true,

@@ -88,7 +88,7 @@ pub struct Options {
     #[arg(long)]
     skip_users: bool,
     /// Directory for the source's snapshots and the state of the migration
-    #[arg(long, value_name = "FOLDER")]
+    #[arg(long, value_name = "DIR")]
     scratch: Option<PathBuf>,
     #[command(flatten)]
     keys: KeyFileOption,

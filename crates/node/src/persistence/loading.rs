@@ -14,7 +14,7 @@ use slotward_node_base::platform::clock;
 use slotward_node_base::platform::threads::allow_preemption;
 use slotward_node_base::services::regions::POSITIONS_AUX;
 use slotward_persistence::{Disk, FileSource};
-use slotward_system::Folder;
+use slotward_system::Directory;
 use slotward_types::Slot;
 use tokio::sync::oneshot;
 
@@ -194,7 +194,7 @@ pub(crate) fn back_up_original(directory: &Path, name: &str) -> anyhow::Result<(
             fs::copy(&path, &backup_path)?;
             fs::File::open(&backup_path)?.sync_all()?;
         }
-        Folder::new(directory).sync_dir()?;
+        Directory::new(directory).sync_dir()?;
         key_store().track(&backup_path)?;
         Ok::<String, io::Error>(backup_name)
     };

@@ -16,7 +16,7 @@ use slotward_persistence::aof::Segment;
 use slotward_persistence::{Disk, Replacement};
 use slotward_replication::{SLOT_MOVE_MARK, Unit};
 use slotward_resp::encode_command;
-use slotward_system::Folder;
+use slotward_system::Directory;
 use slotward_topology::{OpenSlot, SlotRanges};
 use slotward_types::Slot;
 
@@ -183,15 +183,15 @@ fn prepare(node: &Node, reason: &str, label: &str) -> io::Result<Option<(Arc<dyn
     let path = rollback::directory(&settings);
     std::fs::create_dir_all(&path)?;
     // The directory may be new. If a crash lost its name, it would lose the files in it too.
-    Folder::new(&settings.dir).sync_dir()?;
+    Directory::new(&settings.dir).sync_dir()?;
     // Retention relies on the order of the names, even if the clock was set back.
     let created = clock::unix_now().0.max(files.last().map_or(0, |last| last.created.0 + 1));
-    Ok(Some((Arc::new(key_store().disk(Folder::new(path))), format!("{created}{suffix}"))))
+    Ok(Some((Arc::new(key_store().disk(Directory::new(path))), format!("{created}{suffix}"))))
 }
 
 /// Removes temporary files left by a crash. Call this only at the start: saves run concurrently.
 pub(super) fn remove_temp_files(settings: &Settings) -> io::Result<()> {
-    let directory = Folder::new(rollback::directory(settings));
+    let directory = Directory::new(rollback::directory(settings));
     match super::snapshot::remove_temp_files(&directory, settings.port) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         removed => removed,

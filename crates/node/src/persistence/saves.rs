@@ -10,7 +10,7 @@ use slotward_config::{SavePoint, Settings};
 use slotward_encryption::{EncryptedDisk, key_store};
 use slotward_node_base::services::pause::{Paused, UNTIL_RELEASED};
 use slotward_node_base::services::shutdown::ShutdownOptions;
-use slotward_system::Folder;
+use slotward_system::Directory;
 use tokio::sync::oneshot;
 
 use crate::node::Node;
@@ -94,7 +94,7 @@ fn due_save_point(points: &[SavePoint], changes: u64, seconds: i64) -> Option<Sa
 /// The directory and name of the snapshot file, after resolving symbolic links.
 pub fn rdb_location(settings: &Settings) -> io::Result<(EncryptedDisk, String)> {
     let (directory, name) =
-        Folder::split_path(&Path::new(&settings.dir).join(&settings.dbfilename))?;
+        Directory::split_path(&Path::new(&settings.dir).join(&settings.dbfilename))?;
     Ok((key_store().disk(directory), name))
 }
 

@@ -24,7 +24,7 @@ use std::path::{Path, PathBuf};
 use crc::{CRC_32_ISCSI, Crc, Table};
 use slotward_encryption::{EncryptedDisk, key_store};
 use slotward_persistence::{Disk, FileSink, copy_with_holes, truncate_with_backup};
-use slotward_system::Folder;
+use slotward_system::Directory;
 
 const CRC32C: Crc<u32, Table<16>> = Crc::<u32, Table<16>>::new(&CRC_32_ISCSI);
 const MAGIC: &[u8; 4] = b"SWRL";
@@ -453,7 +453,7 @@ fn create_segment(
         let mut file = disk(dir).create(&segment_name(number))?;
         file.write_all(&bytes)?;
         file.sync()?;
-        slotward_system::sync_folder(dir)?;
+        slotward_system::sync_directory(dir)?;
         Ok(file)
     };
     Ok((create().map_err(io_error(&path))?, bytes.len() as u64))
@@ -482,7 +482,7 @@ fn segment_name(number: u64) -> String {
 }
 
 fn disk(dir: &Path) -> EncryptedDisk {
-    key_store().disk(Folder::private(dir))
+    key_store().disk(Directory::private(dir))
 }
 
 /// Reads a segment. Encrypted parts that fail authentication become zeros, which are no valid record,

@@ -13,7 +13,7 @@ use slotward_encryption::key_store;
 use slotward_keyspace::{DbIndex, EntryRef};
 use slotward_persistence::Replacement;
 use slotward_rdb::{Entry, Preamble, RdbOptions, Writer};
-use slotward_system::{Folder, sync_folder};
+use slotward_system::{Directory, sync_directory};
 use slotward_types::{Slot, UnixMillis, slot_of};
 
 use super::{Dataset, Definitions};
@@ -68,7 +68,7 @@ pub(super) fn write_snapshots(
     for (index, folder) in folders.iter().enumerate() {
         slot_share(index, folders.len()).for_each(|slot| owners[usize::from(slot)] = index);
         let begin = |()| {
-            let disk = key_store().disk(Folder::new(folder));
+            let disk = key_store().disk(Directory::new(folder));
             Replacement::begin(Arc::new(disk), &format!("{SNAPSHOT}.unfinished"))
         };
         snapshots.push((
@@ -106,7 +106,7 @@ pub(super) fn write_snapshots(
         let log = folders[index].join(AOF_DIR);
         if log.exists() {
             fs::remove_dir_all(&log)
-                .and_then(|()| sync_folder(&folders[index]))
+                .and_then(|()| sync_directory(&folders[index]))
                 .with_context(cannot_write(index))?;
         }
     }

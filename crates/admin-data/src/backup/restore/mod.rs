@@ -51,12 +51,12 @@ pub struct Options {
     to_time: Option<Timestamp>,
     /// Write snapshots to these data directories instead of restoring into a running cluster; slots
     /// are split evenly in the order given
-    #[arg(long, value_name = "FOLDER", value_delimiter = ',')]
+    #[arg(long, value_name = "DIR", value_delimiter = ',')]
     folders: Vec<PathBuf>,
     #[command(flatten)]
     target: TargetOptions,
     /// Scratch directory with space for the backup plus one shard
-    #[arg(long, value_name = "FOLDER")]
+    #[arg(long, value_name = "DIR")]
     scratch: Option<PathBuf>,
     #[command(flatten)]
     modules: ModuleOptions,

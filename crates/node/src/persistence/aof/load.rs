@@ -20,7 +20,7 @@ use slotward_persistence::aof::{
 use slotward_persistence::{Disk, truncate_with_backup};
 use slotward_replication::StreamError;
 use slotward_resp::Args;
-use slotward_system::Folder;
+use slotward_system::Directory;
 use slotward_topology::ShardId;
 use slotward_types::Epoch;
 use smallvec::SmallVec;
@@ -112,7 +112,7 @@ fn migrate_legacy_file(settings: &Settings, journal: &mut Journal) -> anyhow::Re
     key_store().track(&old_path)?;
     key_store().track(&new_path)?;
     directory(settings).sync_dir()?;
-    Folder::new(dir).sync_dir()?;
+    Directory::new(dir).sync_dir()?;
     tracing::info!(
         "Successfully migrated an old-style AOF file ({}) into the AOF directory ({}).",
         names.legacy_file(),
@@ -259,7 +259,7 @@ pub async fn load_read_only(
         aof_load_corrupt_tail_max_size: 0,
         ..Settings::clone(&node.live.load().settings)
     };
-    let disk = key_store().disk(Folder::new(directory));
+    let disk = key_store().disk(Directory::new(directory));
     let current_load = node.persistence.loading.begin(0);
     let loader = Loader { node, settings, disk, current_load, bytes_before: 0, has_base: false };
     for name in names {

@@ -31,7 +31,7 @@ use slotward_node_base::services::disk_health::Watched;
 use slotward_node_base::services::shutdown::ShutdownOptions;
 use slotward_persistence::Disk;
 use slotward_persistence::aof::{FileNames, Journal, SyncPolicy};
-use slotward_system::Folder;
+use slotward_system::Directory;
 use slotward_types::Millis;
 use tokio::sync::oneshot;
 
@@ -196,7 +196,7 @@ fn managed_epoch(node: &Node) -> Option<(slotward_topology::ShardId, slotward_ty
 /// The AOF directory.
 pub(crate) fn directory(settings: &Settings) -> EncryptedDisk {
     let path = Path::new(&settings.dir).join(&settings.appenddirname);
-    key_store().disk(Folder::new(path)).except_manifests()
+    key_store().disk(Directory::new(path)).except_manifests()
 }
 
 fn names(settings: &Settings) -> FileNames {
@@ -228,7 +228,7 @@ fn open_journal(node: &Node, settings: &Settings) -> anyhow::Result<Journal> {
     })?;
     if is_new {
         // If a crash lost the directory's name, it would lose the files in it too.
-        slotward_system::sync_folder(Path::new(&settings.dir))?;
+        slotward_system::sync_directory(Path::new(&settings.dir))?;
     }
     let disk = Watched { inner: directory(settings), user: Arc::clone(&node.persistence.disk.aof) };
     Ok(Journal::open(Arc::new(disk), names(settings))?)

@@ -237,10 +237,10 @@ fn copy_aof(settings: &Settings, name: &str) -> anyhow::Result<()> {
             fs::File::open(&copy)?.sync_all()?;
         }
     }
-    slotward_system::sync_folder(&unfinished)?;
+    slotward_system::sync_directory(&unfinished)?;
     fs::rename(&unfinished, parent.join(name))?;
     for path in files_in(&parent.join(name), |name| !name.ends_with(".manifest"))? {
         key_store().track(&path)?;
     }
-    Ok(slotward_system::sync_folder(parent)?)
+    Ok(slotward_system::sync_directory(parent)?)
 }

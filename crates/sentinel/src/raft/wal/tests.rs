@@ -119,7 +119,7 @@ fn a_segment_with_a_partial_header_is_recreated() {
 fn a_failed_write_poisons_the_log() {
     let dir = TempDir::new();
     let (mut wal, _) = Wal::open(dir.path()).unwrap();
-    wal.file = Folder::new("/dev").append("full").unwrap();
+    wal.file = Directory::new("/dev").append("full").unwrap();
     assert!(wal.append(&[entry(1, b"a")]).is_err());
     wal.file = disk(dir.path()).append(&segment_name(1)).unwrap();
     assert!(wal.append(&[entry(1, b"a")]).is_err(), "a failed write is never retried");

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use slotward_persistence::{Disk, FileSink, FileSource};
 
 use crate::replace::{
-    DEFAULT_MODE, PRIVATE_MODE, folder_of, rename_over, resolve_symlinks, sync_folder,
+    DEFAULT_MODE, PRIVATE_MODE, directory_of, rename_over, resolve_symlinks, sync_directory,
 };
 
 /// Writeback is started after this many bytes. The kernel submits an fsync's dirty pages in one go,
@@ -18,21 +18,21 @@ const WRITEBACK_BYTES: usize = 1 << 20;
 
 /// A file system directory.
 #[derive(Debug, Clone)]
-pub struct Folder {
+pub struct Directory {
     path: PathBuf,
     /// The permissions of new files, before the umask is applied.
     mode: u32,
 }
 
-impl Folder {
+impl Directory {
     /// Wraps an existing directory.
-    pub fn new(path: impl AsRef<Path>) -> Folder {
-        Folder { path: path.as_ref().to_owned(), mode: DEFAULT_MODE }
+    pub fn new(path: impl AsRef<Path>) -> Directory {
+        Directory { path: path.as_ref().to_owned(), mode: DEFAULT_MODE }
     }
 
-    /// Like [`Folder::new`], but only the owner can read new files.
-    pub fn private(path: impl AsRef<Path>) -> Folder {
-        Folder { mode: PRIVATE_MODE, ..Folder::new(path) }
+    /// Like [`Directory::new`], but only the owner can read new files.
+    pub fn private(path: impl AsRef<Path>) -> Directory {
+        Directory { mode: PRIVATE_MODE, ..Directory::new(path) }
     }
 
     /// The path of the directory.
@@ -44,7 +44,7 @@ impl Folder {
     ///
     /// # Errors
     /// On a symbolic link loop, or if the name is missing or not UTF-8.
-    pub fn split_path(file: &Path) -> io::Result<(Folder, String)> {
+    pub fn split_path(file: &Path) -> io::Result<(Directory, String)> {
         let file = resolve_symlinks(file)?;
         let name = file.file_name().and_then(|name| name.to_str());
         let name = name.ok_or_else(|| {
@@ -53,7 +53,7 @@ impl Folder {
                 format!("{} is not a valid file name", file.display()),
             )
         })?;
-        Ok((Folder::new(folder_of(&file)), name.to_owned()))
+        Ok((Directory::new(directory_of(&file)), name.to_owned()))
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -61,7 +61,7 @@ impl Folder {
     }
 }
 
-impl Disk for Folder {
+impl Disk for Directory {
     fn create(&self, name: &str) -> io::Result<Box<dyn FileSink>> {
         let mut options = File::options();
         options.write(true).create(true).truncate(true).mode(self.mode);
@@ -98,7 +98,7 @@ impl Disk for Folder {
     }
 
     fn sync_dir(&self) -> io::Result<()> {
-        sync_folder(&self.path)
+        sync_directory(&self.path)
     }
 }
 
