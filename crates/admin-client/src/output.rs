@@ -32,3 +32,16 @@ pub fn exit_code(outcome: anyhow::Result<()>) -> ExitCode {
     let _ = writeln!(std::io::stderr(), "Error: {error:#}");
     ExitCode::FAILURE
 }
+
+/// Formats a byte count for a table.
+pub fn short_bytes(count: u64) -> String {
+    const UNITS: [&str; 5] = ["B", "K", "M", "G", "T"];
+    let mut value = count as f64;
+    let mut unit = 0;
+    while value >= 1000.0 && unit + 1 < UNITS.len() {
+        value /= 1024.0;
+        unit += 1;
+    }
+    let decimals = usize::from(unit > 0 && value < 10.0);
+    format!("{value:.decimals$}{}", UNITS[unit])
+}

@@ -1,6 +1,7 @@
 //! Renders the status as a table.
 
 use comfy_table::{Table, presets};
+use slotward_admin_client::output::short_bytes;
 use slotward_admin_client::terminal;
 
 use super::node_stats::NodeStats;
@@ -167,9 +168,9 @@ fn node_cells(node: &NodeReport, role: &str, now: u64) -> Vec<String> {
     let stats = &node.figures;
     let memory = match (stats.memory_bytes, stats.memory_limit_bytes) {
         (Some(used), Some(limit @ 1..)) => {
-            format!("{} of {}", format_bytes(used), format_bytes(limit))
+            format!("{} of {}", short_bytes(used), short_bytes(limit))
         }
-        (used, _) => used.map_or_else(String::new, format_bytes),
+        (used, _) => used.map_or_else(String::new, short_bytes),
     };
     let saved = match (stats.last_save_ok, stats.last_save) {
         (Some(false), _) => "failed".to_owned(),
@@ -190,16 +191,6 @@ fn node_cells(node: &NodeReport, role: &str, now: u64) -> Vec<String> {
         lease,
         short_id(&node.id).to_owned(),
     ]
-}
-
-/// Formats a byte count compactly.
-fn format_bytes(count: u64) -> String {
-    const UNITS: [&str; 5] = ["B", "K", "M", "G", "T"];
-    let unit = (0..UNITS.len() - 1).find(|unit| count >> (10 * unit) < 1024).unwrap_or(4);
-    match count as f64 / (1_u64 << (10 * unit)) as f64 {
-        value if unit > 0 && value < 10.0 => format!("{value:.1}{}", UNITS[unit]),
-        value => format!("{value:.0}{}", UNITS[unit]),
-    }
 }
 
 /// Formats a duration in its largest unit.

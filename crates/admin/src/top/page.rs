@@ -1,6 +1,7 @@
 //! Renders the node table and the node detail view.
 
 use comfy_table::{Table, presets};
+use slotward_admin_client::output::short_bytes;
 use slotward_admin_client::terminal;
 
 use super::keys::CostlyKeys;
@@ -226,18 +227,7 @@ fn micros(time: Option<u64>) -> String {
 }
 
 fn bytes(count: Option<u64>) -> String {
-    const UNITS: [&str; 5] = ["B", "K", "M", "G", "T"];
-    let Some(mut value) = count.map(|count| count as f64) else { return "-".to_owned() };
-    let mut unit = 0;
-    while value >= 1000.0 && unit + 1 < UNITS.len() {
-        value /= 1024.0;
-        unit += 1;
-    }
-    if unit > 0 && value < 10.0 {
-        format!("{value:.1}{}", UNITS[unit])
-    } else {
-        format!("{value:.0}{}", UNITS[unit])
-    }
+    count.map_or_else(|| "-".to_owned(), short_bytes)
 }
 
 fn percent(fraction: f64) -> String {
