@@ -63,8 +63,11 @@ pub enum Wait {
     Node,
     /// `EXEC` must run the queued commands of a transaction.
     Exec,
-    /// A pause is in effect. The flag is set if the command may write.
-    Pause(bool),
+    /// A pause is in effect.
+    Pause {
+        /// Whether a pause of writes applies to the command.
+        may_write: bool,
+    },
     /// The command might delay a pending barrier action.
     Barrier,
     /// The command would have to copy a large value that a snapshot still needs.

@@ -105,12 +105,12 @@ pub(crate) async fn wait(
             command.restore(batch);
             result
         }
-        Wait::Pause(writes) => {
+        Wait::Pause { may_write } => {
             // A maintenance notification must precede the pause that it announces.
             deliver_pending(batch.worker);
             batch.flush(stream).await?;
             batch.conn.client.set_flag(mark::BLOCKED, true);
-            batch.worker.node.pause.wait(writes).await;
+            batch.worker.node.pause.wait(may_write).await;
             batch.conn.client.set_flag(mark::BLOCKED, false);
             if is_blocked_client_gone(batch, index) {
                 return Err(CloseReason::Closed);

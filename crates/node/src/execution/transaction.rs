@@ -212,7 +212,7 @@ async fn exec_queued(
 fn stop_transaction(batch: &mut Batch<'_>, stop: Stop) -> Attempt {
     let (check, text) = match stop {
         Stop::Reject(check, text) => (check, text),
-        Stop::Wait(Wait::Pause(writes)) => return Attempt::Paused(writes),
+        Stop::Wait(Wait::Pause { may_write }) => return Attempt::Paused(may_write),
         Stop::Wait(_) => return Attempt::AdmitAgain,
         Stop::Readmit => return Attempt::Retry,
     };

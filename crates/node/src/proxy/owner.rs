@@ -129,7 +129,7 @@ impl ExecutionContext<'_> {
             && match wait {
                 Wait::Barrier | Wait::Snapshot(_) => self.conn.transaction.is_none(),
                 Wait::Load | Wait::FreeMemory => true,
-                Wait::Pause(_) | Wait::Slot(_) | Wait::Exec => {
+                Wait::Pause { .. } | Wait::Slot(_) | Wait::Exec => {
                     self.node.pause.client_mode() == Paused::Writes
                         || self.node.scripts.longest_running().is_some()
                 }

@@ -240,13 +240,13 @@ impl ExecutionContext<'_> {
             }
             // The reply is dropped if the node's role changes before it is sent.
             Origin::Unblocked if !request.writes() => return None,
-            // Only what refuses all writes counts, because only then does its key stay ready.
+            // It is refused only if all writes are, because only then does its key stay ready.
             Origin::Unblocked => return admission.refusal(Flags::WRITE),
             Origin::Queueing if !is_checked_when_queued(request) => return None,
             Origin::TransactionLocked(_) if !flags.accesses_data() => {
                 return admission.stale_refusal(flags);
             }
-            // Its reply could not be sent, and the connection would be closed instead.
+            // Without a lease, refuse the read now. Otherwise its connection would be closed.
             Origin::Client
                 if matches!(request.info.exec, Exec::Node(Handler::Immediate(_)))
                     && flags.contains(Flags::READ)
@@ -293,7 +293,7 @@ impl ExecutionContext<'_> {
             (Origin::Module(_, options), _) => {
                 !(options.checks_memory && self.is_above_maxmemory())
             }
-            // It has made room before, and may now hold the only slot with keys to evict.
+            // Eviction has run before, and cannot reach the slots that it has locked since.
             (Origin::ScriptStart { was_parked: true }, _) if self.could_evict() => true,
             (Origin::ScriptStart { .. } | Origin::QueuedScript, Exec::Script(invocation)) => {
                 self.make_room(!invocation.read_only)
@@ -343,7 +343,7 @@ impl ExecutionContext<'_> {
             && (self.node.pause.hold_mode() != Paused::Nothing
                 || self.admission.predates_lease(self.node))
         {
-            return Stop::Wait(Wait::Pause(true));
+            return Stop::Wait(Wait::Pause { may_write: true });
         }
         let is_master = self.admission.role.is_master();
         let routed = match (origin, request.slots) {
@@ -374,7 +374,7 @@ impl ExecutionContext<'_> {
             Origin::Module(..) | Origin::ModuleKey(_) => {
                 Stop::Reject(Check::Pause, "TRYAGAIN Writes are paused".into())
             }
-            _ => Stop::Wait(Wait::Pause(may_replicate(request.flags))),
+            _ => Stop::Wait(Wait::Pause { may_write: may_replicate(request.flags) }),
         })
     }
 

@@ -27,7 +27,7 @@ impl ExecutionContext<'_> {
         }
         // Under the same locks, so that no other client can take the element first.
         if self.node.keyspace.has_ready() {
-            // Their effects are appended directly, and must not overtake staged ones.
+            // Their effects go straight to the log, so the batched writes must be appended first.
             self.end_staging();
             if let Err(contended) = self.serve_blocked(locked) {
                 self.conn.unserved_slots.extend(contended.ready);

@@ -111,7 +111,7 @@ impl ExecutionContext<'_> {
             first_key: request.key,
             acl_check: Some(&allows),
         };
-        // The view is configured in place, because moving it afterwards would copy it twice.
+        // `call.db` is configured in place, which saves two copies.
         let db = &mut call.db;
         db.set_actor(self.conn.client.id);
         if !request.writes() {

@@ -7,10 +7,10 @@
 //! | [`execute`](ExecutionContext::execute) | Locked | [`Ready`] | [`Completion`] |
 //! | [`commit`](ExecutionContext::commit) | Locked | [`Completion`] | |
 //!
-//! Only its step can construct an `Admitted` or a `Ready`, and nothing runs without a `Ready`: no
-//! handler, script, module or transaction. The caller must hold the locks by the second
-//! step. It takes them itself, because origins wait for them in different ways. If a check fails, the caller gets a [`Stop`],
-//! and turns it into a reply, a script's error or a wait.
+//! Only its step can construct an `Admitted` or a `Ready`, and no client's command runs without a
+//! `Ready`. The caller must hold the locks by the second step. It takes them itself, because origins
+//! wait for them in different ways. If a check fails, the caller gets a [`Stop`], and turns it into a
+//! reply, a script's error or a wait.
 //!
 //! A transaction, a script or a module's command takes the steps once as a whole. Each command in it
 //! takes the first three again, and ends with [`complete_nested`](ExecutionContext::complete_nested).
@@ -69,8 +69,8 @@ pub(crate) struct Request<'r> {
     pub(crate) argv: Args<'r>,
     /// The first key, if it has been hashed already.
     pub(crate) key: Option<Key<'r>>,
-    /// The slots of the keys, in ascending order. Empty inside a transaction, a script or a module's
-    /// command, because that locks and routes them.
+    /// The slots of the keys, in ascending order. Empty for a nested command: its transaction,
+    /// script or module locks and routes them.
     pub(crate) slots: &'r [Slot],
 }
 

@@ -16,11 +16,11 @@ pub(crate) enum Check {
     Permissions,
     /// A subscribed RESP2 connection accepts only a few commands.
     Subscriber,
-    /// A script has run for too long.
+    /// Commands are refused while a script exceeds its time limit.
     Busy,
     /// Whether other regions can merge the write.
     Mergeable,
-    /// A slow command waits for a pending barrier action.
+    /// A command that is likely to be slow waits for a pending barrier action.
     Barrier,
     /// Slot ownership, for a command that is queued or takes no locks beforehand.
     RoutingUnlocked,
@@ -168,7 +168,7 @@ impl Origin<'_> {
                 NOT_NESTED,
                 CLIENT_HAS_PASSED,
                 (&[Arity], "The arguments have not changed"),
-                (&[Memory], "It has made room before, and may now hold the only slot with keys to evict"),
+                (&[Memory], "Eviction has run before, and cannot reach the slots that it has locked since"),
             ]) },
             Origin::Unblocked => const { mask(&[
                 NOT_NESTED,
@@ -215,7 +215,7 @@ impl Origin<'_> {
                 CALLER_HOLDS_LOCKS,
                 (&[Arity, Nesting], "It passed these when it was queued"),
                 (&[Role, Memory, Pause, RoutingLocked, ValuesInMemory],
-                 "The whole transaction has passed these, unless it has only `CLUSTER` commands"),
+                 "The whole transaction has passed these. One with only `CLUSTER` commands needs none"),
             ]) },
 
             Origin::Eval => const { mask(&[

@@ -91,7 +91,7 @@ fn node_in(condition: Option<Condition>) -> Arc<Node> {
     node
 }
 
-/// Takes the command through both steps. Returns the check that has stopped it.
+/// Runs `admit` and `check_locked`. Returns the check that has stopped it.
 fn failed_check(
     worker: &Rc<Worker>,
     condition: Option<Condition>,
@@ -132,7 +132,7 @@ fn failed_check(
     match verdict.err()? {
         Stop::Reject(Check::RoutingUnlocked, _) => Some(Check::RoutingLocked),
         Stop::Reject(check, _) => Some(check),
-        Stop::Wait(Wait::Pause(_)) => Some(Check::Pause),
+        Stop::Wait(Wait::Pause { .. }) => Some(Check::Pause),
         Stop::Wait(wait) => panic!("unexpected {wait:?}"),
         Stop::Readmit => Some(Check::StillAdmitted),
     }

@@ -195,7 +195,7 @@ async fn run(batch: &mut Batch<'_>, request: &DebugRequest) {
             Flow::Next => return,
             Flow::Wait(Wait::Script(ParkReason::Suspended)) => break,
             Flow::Wait(Wait::Script(ParkReason::MultiSlotLock)) => exclusive = true,
-            Flow::Wait(Wait::Pause(writes)) => node.pause.wait(writes).await,
+            Flow::Wait(Wait::Pause { may_write }) => node.pause.wait(may_write).await,
             Flow::Wait(_) | Flow::Outdated => {}
         }
     }
