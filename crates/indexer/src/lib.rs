@@ -277,7 +277,7 @@ impl Search {
         let removed = catalog.remove(name);
         if catalog.indexes.is_empty() {
             self.keyspace.observe(false);
-            self.inbox.clear();
+            self.clear_inbox();
             self.renames.clear();
         }
         drop(catalog);
@@ -305,9 +305,15 @@ impl Search {
         self.catalog.write().dictionaries = Dictionaries::new(self.seed);
     }
 
+    fn clear_inbox(&self) {
+        self.inbox.clear();
+        // A read that nothing waits for any more would keep its part of the disk in use.
+        *self.reads.of_inbox.lock() = None;
+    }
+
     /// Empties all indexes and rescans the keyspace.
     fn rebuild_all(&self) {
-        self.inbox.clear();
+        self.clear_inbox();
         self.renames.clear();
         for index in self.all() {
             self.put_index(&index.name, Definition::clone(&index.definition()), true);

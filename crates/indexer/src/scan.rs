@@ -120,6 +120,8 @@ impl Search {
         let next = self.keyspace.next_used_slot(DbIndex(0), slot);
         let skipped = next.map_or(usize::from(Slot::COUNT), Slot::index) - slot.index();
         if skipped > 0 {
+            // A flush may have emptied the slot whose documents were being read.
+            self.reads.of_scan.lock().clear();
             *position += skipped as u64;
             scan.cursor = 0;
             return IndexProgress::More;
