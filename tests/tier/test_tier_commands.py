@@ -123,6 +123,26 @@ def test_the_keys_of_sort_patterns_and_modules_block_no_worker(start_node):
             assert after["reads"] > before["reads"] and after["blocking_reads"] == 0, commands
 
 
+def test_a_stored_sort_blocks_neither_the_master_nor_its_replica(start_node):
+    master = start_node(*DEBUG, *OFFLOAD_ALL)
+    replica = start_node(*DEBUG, *OFFLOAD_ALL, "--replicaof", harness.HOST, master.port)
+    client = Client(master)
+    tier.wait_same(master, replica)
+    for options in (["BY", "weight:*", "LIMIT", 0, 5], ["BY", "nosort", "DESC", "LIMIT", 3, 5]):
+        for n in range(30):
+            client.pipeline([["SADD", "ids", n], ["SET", f"weight:{n}", f"-{n}.5"], ["SET", f"item:{n}", value(n)]])
+        on_disk(master, client)
+        master.wait_replicated(1)
+        eventually(lambda: not tier_info(replica)["queued_bytes"], "the replica's writes")
+        before = [tier_info(node) for node in (master, replica)]
+        assert client.call("SORT", "ids", *options, "GET", "item:*", "STORE", "sorted") == 5
+        master.wait_replicated(1)
+        for node, earlier in zip((master, replica), before):
+            now = tier_info(node)
+            assert now["reads"] > earlier["reads"] and now["blocking_reads"] == earlier["blocking_reads"], options
+    tier.wait_same(master, replica)
+
+
 def test_moving_a_value_disturbs_no_watch_subscriber_or_scan(start_node):
     node = start_node(*DEBUG, *OFFLOAD_ALL, "--notify-keyspace-events", "AKE")
     client, listener = Client(node), Client(node)

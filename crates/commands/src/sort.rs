@@ -421,15 +421,23 @@ fn probe_patterns(argv: Args<'_>, probe: &mut dyn ValueProbe) {
     };
     let mut found = Vec::new();
     probe.read(&argv[1], &mut |source| {
-        let len = source_len(Some(source)).map_or(0, |(len, _)| len);
+        let (len, is_set) = source_len(Some(source)).unwrap_or_default();
+        let orders_set = is_set && options.is_unsorted() && options.store.is_some();
         let wanted = options.range(len);
-        let copied = match (options.is_unsorted(), options.descending) {
+        let copied = match (options.is_unsorted() && !orders_set, options.descending) {
             (false, _) => 0..len,
             (true, false) => wanted,
             (true, true) => len - wanted.end..len - wanted.start,
         };
         if copied.len() <= KEYS_MAX {
             found = elements(Some(source), copied);
+        }
+        if orders_set {
+            found.sort_unstable();
+            if options.descending {
+                found.reverse();
+            }
+            found = found.drain(options.range(found.len())).collect();
         }
     });
     let mut wanted = 0..found.len();

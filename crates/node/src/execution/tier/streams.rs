@@ -1,13 +1,14 @@
 //! Waits for the tier on behalf of a stream of commands: from a master, the AOF, a slot move or
 //! another region.
 
-use slotward_commands::CommandId;
-use slotward_keyspace::{DbIndex, loaded_bytes};
+use slotward_commands::{CommandId, ValueUse};
+use slotward_keyspace::{DbIndex, Locked, loaded_bytes};
 use slotward_node_base::services::tier::{Tier, TierStatus};
 use slotward_resp::Args;
 use slotward_tier::Prefetch;
 
-use super::lookup::{hold, locate, needed_keys};
+use super::lookup::{Lookup, hold, locate, needed_keys};
+use super::waits::ROUNDS_MAX;
 use crate::execution::eviction::RETRY_DELAY;
 use crate::execution::worker::Worker;
 use crate::node::Node;
@@ -40,10 +41,17 @@ pub(crate) async fn prepare_to_apply<'a>(
     }
     let mut locations = Vec::new();
     let mut bytes = 0;
+    let mut values = Vec::new();
+    // Derived keys depend on the earlier units, so they are known only just before their own runs.
+    let is_about_to_run = units.len() == 1;
     while bytes < READ_AHEAD_BYTES
         && let Some(commands) = units.next()
     {
         for (id, db, argv) in commands {
+            let value_use = node.commands.registry().command(id).value_use;
+            if is_about_to_run && matches!(value_use, ValueUse::Derived(_)) {
+                values.extend(prefetch_derived(worker, tier, (id, db, argv)).await);
+            }
             for key in needed_keys(node, id, argv) {
                 if let Some(location) = locate(worker, db, key).await {
                     bytes += loaded_bytes(&location);
@@ -52,11 +60,32 @@ pub(crate) async fn prepare_to_apply<'a>(
             }
         }
     }
-    let values = match hold(&locations) {
-        Some(values) => values,
-        None => tier.prefetch(&locations).await,
-    };
+    match hold(&locations) {
+        Some(held) => values.extend(held),
+        None => values.extend(tier.prefetch(&locations).await),
+    }
     Prepared { units_left: units.len(), _values: values }
+}
+
+/// Reads the values of a command such as `SORT`. Those of each round may name further keys.
+async fn prefetch_derived(worker: &Worker, tier: &Tier, call: StreamCommand<'_>) -> Vec<Prefetch> {
+    let (id, db, argv) = call;
+    let mut values = Vec::new();
+    for _ in 0..ROUNDS_MAX {
+        let locations = {
+            let _barrier_guard = worker.participant.enter();
+            let live = worker.node.live.load();
+            let mut no_slots = Locked::new();
+            let mut lookup = Lookup::new(&worker.node, &live, &mut no_slots, db);
+            lookup.add_command(id, argv);
+            lookup.finish()
+        };
+        match hold(&locations) {
+            Some(held) => return held,
+            None => values = tier.prefetch(&locations).await,
+        }
+    }
+    values
 }
 
 /// A link must be able to finish what it has received, because a role change waits for that. Beside a
