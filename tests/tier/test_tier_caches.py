@@ -1,11 +1,13 @@
 """A full cache keeps its hottest values in memory, and evicts its coldest keys."""
 
+import threading
+
 import pytest
 
 from support import tier
 from support.command_table import Client
 from support.harness import eventually
-from support.resp import Status
+from support.resp import Error, Status
 from support.tier import MIB, tier_info, tiered, value
 
 LRU = ("--maxmemory-policy", "allkeys-lru")
@@ -91,6 +93,34 @@ def test_a_cache_without_evictable_keys_uses_the_whole_tier(start_node):
         client.check("SET", "lock", 1, "EX", 999)
         assert tier.write(client, range(start, start + 50), 16_000) == []
         start += 50
+
+
+def test_a_cache_whose_last_evictable_key_comes_and_goes_refuses_no_write(start_node):
+    node = start_node(*tiered(16, "--tier-size", "64mb", "--maxmemory-policy", "volatile-lru", "--io-threads", 3))
+    client, start = Client(node), 0
+    is_done, refused = threading.Event(), []
+
+    def write_with_ttls(key):
+        writer = Client(node)
+        while not is_done.is_set():
+            if isinstance(reply := writer.call("SET", key, "x" * 500, "EX", 999), Error):
+                refused.append(reply)
+
+    while (info := tier_info(node))["data_bytes"] < 0.9 * info["usable_bytes"]:
+        assert tier.write(client, range(start, start + 100), 8000) == []
+        start += 100
+    writers = [threading.Thread(target=write_with_ttls, args=(f"lock:{n}",)) for n in range(3)]
+    for writer in writers:
+        writer.start()
+    try:
+        while tier_info(node)["data_bytes"] < 1.05 * info["usable_bytes"]:
+            assert tier.write(client, [start], 8000) == []
+            start += 1
+    finally:
+        is_done.set()
+        for writer in writers:
+            writer.join()
+    assert refused == []
 
 
 def test_a_large_value_displaces_few_keys_of_a_full_cache(start_node):

@@ -143,9 +143,11 @@ fn status_by_tier(node: &Node) -> Option<MemoryStatus> {
 /// A write must not be refused for data that are already deleted, such as right after a flush.
 fn status_without_candidates(node: &Node, live: &LiveSettings) -> MemoryStatus {
     let data_fit = node.memory.at_start + node.keyspace.memory_used() <= live.maxmemory;
-    // A tier uses its reserves once it notices that nothing is left to evict.
-    let has_reserves = node.tier().is_some_and(|tier| tier.is_cache.load(Ordering::Relaxed))
-        && !live.eviction_policy.is_some_and(|policy| policy.has_candidates(node.keyspace));
+    // A tier uses its reserves once it notices that nothing is left to evict. It may have noticed
+    // already, or a key with a TTL may have been added. Only locked candidates end the wait.
+    let has_candidates = || live.eviction_policy.is_some_and(|p| p.has_candidates(node.keyspace));
+    let has_reserves = node.tier().is_some_and(|tier| tier.can_make_room())
+        && !(is_far_above_target(node, live) && has_candidates());
     if has_reserves || data_fit && node.housekeeping.lazy_free.pending() > 0 {
         MemoryStatus::Waiting
     } else {

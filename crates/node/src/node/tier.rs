@@ -135,18 +135,14 @@ impl Tiering for NodeTiering {
             return toggle.fetch_not(Ordering::Relaxed);
         }
         let is_below = |percent| node.memory_counted() < percent_of(live.maxmemory, percent);
-        let can_make_room = || match tier.status() {
-            TierStatus::Working => true,
-            TierStatus::Full | TierStatus::Exhausted => tier.is_cache.load(Ordering::Relaxed),
-            TierStatus::Stalled => false,
-        };
         let score = tier.score(key, hash);
         let score_max = tier.promotion_score.load(Ordering::Relaxed);
         match self.free_memory() {
             FreeMemory::Ample => true,
             FreeMemory::Tight => score <= score_max,
             FreeMemory::Soon | FreeMemory::None => {
-                let percent = if can_make_room() { PROMOTION_PERCENT_MAX } else { URGENT_PERCENT };
+                let percent =
+                    if tier.can_make_room() { PROMOTION_PERCENT_MAX } else { URGENT_PERCENT };
                 score < score_max && is_below(percent)
             }
         }

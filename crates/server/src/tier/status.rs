@@ -168,10 +168,9 @@ impl<'n> StatusMonitor<'n> {
             TierStatus::Working
         };
         let is_stalled = self.is_stalled(live, status, (usage.written_bytes, offloads));
-        tier.set_status(if is_stalled { TierStatus::Stalled } else { status });
-        // These follow the status, so that no writer evicts or is refused for the previous one.
+        tier.set_status(if is_stalled { TierStatus::Stalled } else { status }, estimate.is_cache);
+        // This follows the status, so that no writer evicts or is refused for the previous one.
         tier.eviction_floor_bytes.store(self.eviction_floor_bytes, Ordering::Relaxed);
-        tier.is_cache.store(estimate.is_cache, Ordering::Relaxed);
     }
 
     fn is_stalled(

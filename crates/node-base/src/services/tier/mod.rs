@@ -41,6 +41,9 @@ const DEFAULT_CAPACITY_BYTES_MIN: u64 = 256 << 20;
 /// The reads that one command may have in the queue, so that those of others get their turn.
 const QUEUED_READS_MAX: usize = 32;
 
+/// Marks a status that counts on eviction. The tier then keeps memory and disk space in reserve.
+const IS_CACHE: u8 = 1 << 7;
+
 /// What happens when memory reaches `maxmemory`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TierStatus {
@@ -75,6 +78,7 @@ pub struct Tier {
     /// The records on disk.
     pub store: Store,
     file: Arc<TierFile>,
+    /// A [`TierStatus`], and [`IS_CACHE`]. They are read together, because one qualifies the other.
     status: AtomicU8,
     /// Wakes the thread that offloads.
     pub wakeup: Wakeup,
@@ -88,8 +92,6 @@ pub struct Tier {
     pub heat: OnceLock<Heat>,
     /// A read promotes a value whose [`Tier::score`] is at most this.
     pub promotion_score: AtomicU64,
-    /// Whether the status counts on eviction. The tier then keeps memory and disk space in reserve.
-    pub is_cache: AtomicBool,
     /// Whether evicting offloaded keys would free neither enough memory nor any disk space.
     pub spares_offloaded: AtomicBool,
     /// Eviction pauses once the offloaded values are down to this size, until the tier has been
@@ -139,7 +141,6 @@ impl Tier {
             spooler_wakeup: Wakeup::default(),
             is_spooling: AtomicBool::new(false),
             heat: OnceLock::new(),
-            is_cache: AtomicBool::new(false),
             promotion_score: AtomicU64::new(u64::MAX),
             spares_offloaded: AtomicBool::new(false),
             eviction_floor_bytes: AtomicU64::new(0),
@@ -158,7 +159,23 @@ impl Tier {
     /// Whether values can be offloaded.
     #[inline]
     pub fn status(&self) -> TierStatus {
-        match TierStatus::ALL[usize::from(self.status.load(Ordering::Relaxed))] {
+        self.status_of(self.status.load(Ordering::Relaxed))
+    }
+
+    /// Whether memory will be freed, by offloading or by eviction. A cache that runs out of keys to
+    /// evict goes on to use its reserves.
+    pub fn can_make_room(&self) -> bool {
+        let published = self.status.load(Ordering::Relaxed);
+        match self.status_of(published) {
+            TierStatus::Working => true,
+            TierStatus::Full | TierStatus::Exhausted => published & IS_CACHE != 0,
+            TierStatus::Stalled => false,
+        }
+    }
+
+    #[inline]
+    fn status_of(&self, published: u8) -> TierStatus {
+        match TierStatus::ALL[usize::from(published & !IS_CACHE)] {
             TierStatus::Full | TierStatus::Exhausted if self.may_have_room_soon() => {
                 TierStatus::Working
             }
@@ -182,13 +199,15 @@ impl Tier {
         ((u64::from(key.idle_seconds) + 1) * rarity) << (2 * (HEAT_MAX - heat))
     }
 
-    /// Publishes the status.
-    pub fn set_status(&self, status: TierStatus) {
-        if status as u8 == self.status.load(Ordering::Relaxed) {
+    /// Publishes the status, and whether it counts on eviction.
+    pub fn set_status(&self, status: TierStatus, is_cache: bool) {
+        let published = status as u8 | if is_cache { IS_CACHE } else { 0 };
+        let previous = self.status.load(Ordering::Relaxed);
+        if published == previous {
             return;
         }
-        self.status.store(status as u8, Ordering::Relaxed);
-        if status == TierStatus::Stalled {
+        self.status.store(published, Ordering::Relaxed);
+        if status == TierStatus::Stalled && previous & !IS_CACHE != status as u8 {
             tracing::error!(
                 event = "tier-stalled",
                 advice = "check the disk of tier-dir; the node recovers by itself once it works",
