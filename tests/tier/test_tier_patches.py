@@ -6,6 +6,7 @@ import pytest
 
 from support import tier
 from support.command_table import DEBUG, Client
+from support.harness import eventually
 from support.tier import tier_info, tiered, value
 
 KEYS, ELEMENTS = 200, 500
@@ -47,3 +48,27 @@ def test_small_changes_write_little_and_survive_a_restart(start_node, kind):
     node.call("SAVE")
     node.kill()
     assert tier.digest(node.start()) == tier.digest(plain)
+
+
+@pytest.mark.parametrize("change", [["APPEND", "!"], ["SETRANGE", 5, "!"], ["BITFIELD", "INCRBY", "u8", 0, 1]])
+def test_a_write_that_reads_its_string_first_keeps_the_base(start_node, change):
+    node = start_node(*tiered(24))
+    client = tier.fill(node, 1000, 40_000)
+    numbers = [n for n in tier.offloaded(node, range(1000)) if n % 10][:100]
+    # With room to spare, the first look at a value brings it back.
+    node.call("CONFIG", "SET", "maxmemory", "100mb")
+    for n in numbers:
+        client.check(change[0], f"key:{n}", *change[1:])
+    node.call("CONFIG", "SET", "tier-offload-all", "yes")
+    eventually(lambda: tier_info(node)["patch_bytes"], "a patch")
+
+
+def test_a_flush_frees_the_bases_and_the_reads_of_an_index(start_node):
+    node = start_node(*tiered(16, "--tier-size", "64mb"))
+    client = Client(node)
+    client.pipeline([["HSET", f"doc:{n}", "tag", "x", "body", value(n, 8000)] for n in range(4000)])
+    client.pipeline([["HSET", f"doc:{n}", "tag", "y"] for n in range(1400)])
+    client.check("FT.CREATE", "index", "SCHEMA", "tag", "TAG")
+    client.check("FLUSHALL")
+    # Three spare segments of 2 MiB stay, and the two that are being filled.
+    eventually(lambda: tier_info(node)["disk_bytes"] <= 10 * tier.MIB, "the space to be released")

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use slotward_tier::Bases;
 use slotward_timeseries::LabelIndex;
 use slotward_types::{Slot, UnixMillis};
 
@@ -24,6 +25,8 @@ pub struct Detached {
     expiry: Vec<TableExpiry>,
     /// The label indexes of the removed time series.
     labels: Vec<LabelIndex>,
+    /// The tier's earlier records of the removed values.
+    bases: Bases,
 }
 
 impl Detached {
@@ -65,6 +68,11 @@ impl Keyspace {
             let content = self.slots.content_id(db);
             self.slots.set_content_id(db, state.new_content_id());
             detached.tables.append(&mut state.retain_flushed(content, tables));
+        }
+        if let Some(tiering) = self.tiering()
+            && self.total_keys() == 0
+        {
+            detached.bases = tiering.store().detach_bases();
         }
         detached
     }

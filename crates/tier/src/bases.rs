@@ -24,8 +24,11 @@ const MERGE_PERCENT: u64 = 10;
 const PATCHES_PERCENT_MAX: u64 = 12;
 /// Bases give way once they and the live records use this share of the store.
 const FILL_PERCENT_MAX: u64 = 80;
+/// Any number of bases may be outdated at once, and workers wait for their lock.
+const OUTDATED_PER_TRIM: usize = 256;
 
 /// A record that counts as live in its segment, although no key refers to it.
+#[derive(Debug)]
 struct Base(Location);
 
 impl Base {
@@ -61,21 +64,29 @@ impl Drop for Base {
     }
 }
 
-#[derive(Default)]
-pub(crate) struct Bases {
+#[derive(Debug)]
+struct Age {
+    hash: u64,
+    /// The bytes that the store had offloaded when the base was kept.
+    kept_at: u64,
+}
+
+/// The bases of a store. Dropping them takes time in proportion to their number.
+#[derive(Debug, Default)]
+pub struct Bases {
     /// By the key's hash, each with its place in `order`.
     by_hash: BTreeMap<u64, (u64, Base)>,
-    /// The hashes, oldest first.
-    order: BTreeMap<u64, u64>,
+    /// Oldest first.
+    order: BTreeMap<u64, Age>,
     bytes: u64,
 }
 
 impl Bases {
-    fn insert(&mut self, hash: u64, base: Base) {
+    fn insert(&mut self, hash: u64, base: Base, kept_at: u64) {
         self.take(hash);
         let place = self.order.last_key_value().map_or(0, |(last, _)| last + 1);
         self.bytes += base.0.bytes() as u64;
-        self.order.insert(place, hash);
+        self.order.insert(place, Age { hash, kept_at });
         self.by_hash.insert(hash, (place, base));
     }
 
@@ -106,21 +117,33 @@ impl Store {
         }
         let mut bases = self.bases.lock();
         if !location.segment.is_retiring.load(Ordering::Relaxed) {
-            bases.insert(hash, Base::new(location));
+            bases.insert(hash, Base::new(location), self.offloaded_bytes());
         }
         drop(bases);
         self.trim_bases();
     }
 
-    /// Drops the oldest bases, whose keys may well be gone, until the rest fit.
+    /// Drops the oldest bases until the rest fit, and some that have outlasted a store's worth of
+    /// writes. A deleted key leaves its base behind, so those may well be of no use.
     pub(crate) fn trim_bases(&self) {
         let fill_max = self.shared.space.lock().limit_bytes() / 100 * FILL_PERCENT_MAX;
         let bytes_max = fill_max.saturating_sub(self.live_bytes()).min(self.memory_share(100));
+        let kept_at_min = self.offloaded_bytes().saturating_sub(fill_max);
         let mut bases = self.bases.lock();
-        while bases.bytes > bytes_max {
-            let oldest = *bases.order.values().next().expect("there are bases");
-            bases.take(oldest);
+        let mut dropped = 0;
+        while let Some(&Age { hash, kept_at }) = bases.order.values().next() {
+            let is_outdated = kept_at < kept_at_min && dropped < OUTDATED_PER_TRIM;
+            if bases.bytes <= bytes_max && !is_outdated {
+                break;
+            }
+            bases.take(hash);
+            dropped += 1;
         }
+    }
+
+    /// Removes all bases, once no key is left that could use one.
+    pub fn detach_bases(&self) -> Bases {
+        std::mem::take(&mut *self.bases.lock())
     }
 
     /// The record to prefetch before the key with this hash is offloaded, if there is one.

@@ -24,6 +24,7 @@ mod store;
 #[cfg(test)]
 mod tests;
 
+pub use bases::Bases;
 pub use device::{AUTH_TAG_BYTES, Cipher, Device, NONCE_BYTES, PAGE_BYTES};
 pub use format::Item;
 pub use heat::{HEAT_MAX, Heat};

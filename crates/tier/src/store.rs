@@ -222,6 +222,11 @@ impl Store {
         self.shared.counters.live_bytes.load(Ordering::Relaxed)
     }
 
+    /// The bytes that offloading has appended so far.
+    pub(crate) fn offloaded_bytes(&self) -> u64 {
+        self.shared.counters.appended_bytes[Purpose::Offload as usize].load(Ordering::Relaxed)
+    }
+
     /// The memory of the records that prefetches keep.
     pub fn prefetched_bytes(&self) -> u64 {
         self.shared.counters.prefetched_bytes.load(Ordering::Relaxed)
@@ -446,7 +451,7 @@ impl Store {
             blocking_reads: load(&counters.blocking_reads),
             read_bytes: load(&counters.read_bytes),
             written_bytes: load(&counters.written_bytes),
-            offloaded_bytes: load(&counters.appended_bytes[Purpose::Offload as usize]),
+            offloaded_bytes: self.offloaded_bytes(),
             compacted_bytes: load(&counters.appended_bytes[Purpose::Compaction as usize]),
         }
     }

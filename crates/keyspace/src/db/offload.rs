@@ -141,9 +141,13 @@ impl<'a> Db<'a> {
     pub(super) fn consider_promotion(&mut self, key: &Key<'_>, ptr: EntryPtr) -> EntryPtr {
         // SAFETY: the entry is live; the view is not kept.
         let sampled = SampledKey::of(unsafe { ptr.view() }, self.clock);
+        // A write such as `APPEND` also reads the value first, and needs its base.
+        let is_only_read = self.may_hide_members;
+        let is_short_string =
+            sampled.kind() == Kind::String && self.stored_bytes(key) < PARTLY_READ_BYTES_MIN;
         if !self.tiering().should_promote(&sampled, key.hash) {
             ptr
-        } else if sampled.kind() == Kind::String && self.stored_bytes(key) < PARTLY_READ_BYTES_MIN {
+        } else if is_only_read && is_short_string {
             self.replace_record(key).0
         } else {
             self.load_entry(key)

@@ -108,6 +108,19 @@ pub(super) fn compaction_keeps_changes_with_or_without_room_to_merge_them() {
 }
 
 #[test]
+fn the_bases_of_deleted_keys_do_not_stay_for_ever() {
+    let mut fixture = Fixture::with_large_values(16, 4);
+    (0..4).for_each(|number| drop(fixture.load(number)));
+    assert!(fixture.store.base_bytes() > 0);
+    while fixture.store.offloaded_bytes() < fixture.store.usage().capacity_bytes {
+        fixture.offload(100, &large_value(100));
+        run_writer(&fixture.store);
+    }
+    fixture.store.garbage();
+    assert_eq!(fixture.store.base_bytes(), 0);
+}
+
+#[test]
 fn patches_keep_to_their_share_of_memory() {
     let mut fixture = Fixture::with_large_values(64, 100);
     fixture.store.set_memory_bytes(20_000);
