@@ -179,6 +179,23 @@ def test_a_slot_move_that_does_not_fit_in_the_targets_tier_is_cancelled(folder):
         tier.check(Client(source), range(0, 1000, 9), 100_000, b"{b}")
 
 
+def test_the_buffers_of_a_slow_slot_move_take_no_memory_from_the_sources_values(folder):
+    options = tiered(24, "--slot-migration-bytes-per-second", "2mb", "--tier-offload-all", "yes")
+    with proxy.running(harness.Cluster(folder, masters=2, replicas=0, options=options, sentinel_count=1)) as cluster:
+        source, target = cluster.master_of("{b}"), cluster.master_of("{a}")
+        assert tier.write(Client(source), range(KEYS), prefix=b"{b}") == []
+
+        def counted_bytes():
+            memory = source.info("memory")
+            return memory["used_memory"] - memory["mem_not_counted_for_evict"]
+
+        eventually(lambda: not tier_info(source)["queued_bytes"], "the writes")
+        before = counted_bytes()
+        source.call("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", 3300, 3300, "NODE", target.call("CLUSTER", "MYID"))
+        eventually(lambda: tier_info(target)["keys"] > 1000, "the copy")
+        assert counted_bytes() < before + 2 * MIB
+
+
 @pytest.mark.privileged
 @pytest.mark.parametrize("route", ["stream", "full sync"])
 def test_a_replica_with_a_full_tier_stays_within_its_container(start_node, folder, tmp_path, route):

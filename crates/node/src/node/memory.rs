@@ -43,7 +43,7 @@ pub struct MemoryState {
     /// Monotonic time at which a snapshot was last seen running; 0 once it has drained.
     snapshot_seen_at: AtomicU64,
     /// The snapshots that have left the keyspace, but still write their remaining entries.
-    pub(crate) finishing_snapshots: AtomicU64,
+    finishing_snapshots: AtomicU64,
 }
 
 impl MemoryState {
@@ -145,6 +145,15 @@ impl Node {
         }
         self.clients.recheck_bytes.store(0, Ordering::Relaxed);
         self.limit_client_buffers(&live);
+    }
+
+    /// Runs `finish`, which passes on the remaining entries of a snapshot. Its buffers cause no
+    /// eviction meanwhile, however slow their receiver is.
+    pub(crate) fn finish_snapshot<T>(&self, finish: impl FnOnce() -> T) -> T {
+        self.memory.finishing_snapshots.fetch_add(1, Ordering::Relaxed);
+        let outcome = finish();
+        self.memory.finishing_snapshots.fetch_sub(1, Ordering::Relaxed);
+        outcome
     }
 
     fn is_snapshot_running(&self) -> bool {

@@ -117,9 +117,12 @@ impl Job {
     /// Hashes the entries that the scan has left. Returns false if it has stopped early.
     fn finish(&self, is_wanted: impl Fn() -> bool) -> bool {
         let keyspace = self.node.keyspace;
-        let outcome = keyspace.end_snapshot(self.snapshot).read(keyspace, |db, entry| {
-            self.sink.group(db, &mut std::iter::once(*entry));
-            is_wanted().then_some(()).ok_or(())
+        let remaining = keyspace.end_snapshot(self.snapshot);
+        let outcome = self.node.finish_snapshot(|| {
+            remaining.read(keyspace, |db, entry| {
+                self.sink.group(db, &mut std::iter::once(*entry));
+                is_wanted().then_some(()).ok_or(())
+            })
         });
         outcome.is_ok()
     }

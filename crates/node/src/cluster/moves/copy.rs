@@ -95,7 +95,7 @@ pub async fn begin<T>(
             sink.send_part(PART_BYTES, &mut send_part).then_some(()).ok_or(())
         };
         if is_open
-            && remaining.read(keyspace, send_entry).is_ok()
+            && scan_node.finish_snapshot(|| remaining.read(keyspace, send_entry)).is_ok()
             && sink.send_part(1, &mut send_part)
         {
             send_part(END_OF_PARTS);

@@ -309,16 +309,12 @@ impl Snapshot {
         // The sink receives no more entries after this call.
         let remaining = self.node.keyspace.end_snapshot(self.id);
         self.sink.flush_side_buffers();
-        // The chunks that wait for a slow receiver must still cause no eviction.
-        let finishing = &self.node.memory.finishing_snapshots;
-        finishing.fetch_add(1, Ordering::Relaxed);
-        let outcome = self.emit_chunks(&mut yielder, &mut emit).and_then(|()| {
+        self.node.finish_snapshot(|| {
+            self.emit_chunks(&mut yielder, &mut emit)?;
             remaining.read(self.node.keyspace, |db, entry| {
                 self.write_remaining(db, entry, &mut yielder, &mut emit)
             })
-        });
-        finishing.fetch_sub(1, Ordering::Relaxed);
-        outcome?;
+        })?;
         self.progress.keys.store(self.sink.writer.lock().entries(), Ordering::Relaxed);
         let last_chunk = self.sink.writer.lock().finish();
         emit(last_chunk)?;
