@@ -123,6 +123,20 @@ def test_a_cache_whose_last_evictable_key_comes_and_goes_refuses_no_write(start_
     assert refused == []
 
 
+def test_a_cache_with_nothing_to_offload_holds_as_many_keys_as_without_a_tier(start_node):
+    counts = []
+    for node in start_node(*tiered(32, *LRU)), start_node("--maxmemory", "32mb", "--save", "", *LRU):
+        client = Client(node)
+        # These put the tier to use, which then has its own buffers.
+        assert tier.write(client, range(9000)) == []
+        client.check("FLUSHALL", "SYNC")
+        for start in range(0, 180_000, 2000):
+            client.check("MSET", *(word for n in range(start, start + 2000) for word in (n, "x" * 200)))
+        client.check("SET", "last", 1)
+        counts.append(client.call("DBSIZE"))
+    assert counts[0] > 0.994 * counts[1]
+
+
 def test_a_large_value_displaces_few_keys_of_a_full_cache(start_node):
     node = start_node(*tiered(16, *LRU, "--tier-size", "1gb"))
     client, start = Client(node), 0

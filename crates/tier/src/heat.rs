@@ -27,6 +27,11 @@ impl Heat {
         Heat { words: (0..words.max(1)).map(|_| AtomicU64::new(0)).collect() }
     }
 
+    /// Its size.
+    pub fn memory_bytes(&self) -> u64 {
+        size_of_val(&*self.words) as u64
+    }
+
     /// The number of keys that it can tell apart.
     pub fn capacity(&self) -> u64 {
         self.words.len() as u64 * KEYS_PER_WORD

@@ -54,9 +54,9 @@ impl Node {
         bytes.saturating_sub(self.tier_usable_bytes().saturating_sub(used))
     }
 
-    /// The memory of the values that have been read for waiting commands.
-    pub(super) fn prefetched_bytes(&self) -> u64 {
-        self.tier().map_or(0, Tier::prefetched_bytes)
+    /// The memory that it takes to keep values on disk, and to read them for waiting commands.
+    pub(super) fn storage_buffer_bytes(&self) -> u64 {
+        self.tier().map_or(0, Tier::buffer_bytes)
     }
 
     /// Whether the tier has reached its usable size, and has no room beyond it.

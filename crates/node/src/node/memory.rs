@@ -96,13 +96,13 @@ impl Node {
     }
 
     /// Buffers of replicas, snapshots and clients, which eviction would enlarge,
-    /// [`WorkingMemory`], and [`Node::prefetched_bytes`].
+    /// [`WorkingMemory`], and [`Node::storage_buffer_bytes`].
     pub fn memory_not_counted(&self) -> u64 {
         let live = self.live.load();
         let working = WorkingMemory::total().min(working_memory_max(&live));
-        let prefetched = self.prefetched_bytes();
+        let storage = self.storage_buffer_bytes();
         let buffers =
-            self.replica_lag_bytes() + self.persistence.pressure.bytes() + working + prefetched;
+            self.replica_lag_bytes() + self.persistence.pressure.bytes() + working + storage;
         (buffers + self.client_bytes_not_counted(&live)).max(self.snapshot_bytes())
     }
 

@@ -216,9 +216,13 @@ impl Tier {
         }
     }
 
-    /// The memory of the records that are being read or wait for their commands.
-    pub fn prefetched_bytes(&self) -> u64 {
-        self.store.prefetched_bytes() + self.file.ring_bytes.load(Ordering::Relaxed)
+    /// The memory of the records that are being read or wait for their commands, and what a tier in
+    /// use needs for itself. If that counted towards `maxmemory`, a cache with little to offload would
+    /// hold fewer keys than without a tier.
+    pub fn buffer_bytes(&self) -> u64 {
+        let open_block_bytes = self.store.geometry().block_bytes as u64;
+        let own_bytes = self.heat.get().map_or(0, |heat| heat.memory_bytes() + open_block_bytes);
+        own_bytes + self.store.prefetched_bytes() + self.file.ring_bytes.load(Ordering::Relaxed)
     }
 
     /// Whether the last write has failed.
