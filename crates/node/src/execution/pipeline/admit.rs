@@ -194,12 +194,20 @@ impl ExecutionContext<'_> {
     #[inline(always)]
     fn check_redirect(&mut self, origin: Origin<'_>, request: &Request<'_>) -> Result<(), Stop> {
         let Request { id, argv, slots, info, .. } = *request;
-        let routed = match origin {
-            Origin::Queueing => self.route_queued(id, argv, info.flags, slots),
-            _ if request.is_node_command(origin) => self.route_node_command(slots, info.flags),
-            _ => return Ok(()),
+        let is_queued = matches!(origin, Origin::Queueing);
+        let route = |context: &mut Self| match is_queued {
+            true => context.route_queued(id, argv, info.flags, slots),
+            false => context.route_node_command(slots, info.flags),
         };
-        routed.map_err(|error| Stop::reject(Check::RoutingUnlocked, error))
+        if !(is_queued || request.is_node_command(origin)) || route(self).is_ok() {
+            return Ok(());
+        }
+        // During a handover, no node serves the slot for a moment. If that has ended just now, the
+        // second attempt has the new route.
+        if self.node.pause.hold_mode() != Paused::Nothing {
+            return Err(Stop::Wait(Wait::Pause { may_write: true }));
+        }
+        route(self).map_err(|error| Stop::reject(Check::RoutingUnlocked, error))
     }
 
     #[inline(always)]

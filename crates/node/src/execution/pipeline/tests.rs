@@ -164,6 +164,13 @@ fn a_healthy_node_admits_a_write_from_each_origin() {
 }
 
 #[test]
+fn a_command_that_is_queued_during_a_handover_waits_for_its_route() {
+    let worker = Worker::new(&node_in(Some(Condition::SlotNotServed)), 0);
+    worker.node.pause.hold(Paused::Everything, UNTIL_RELEASED);
+    assert_eq!(failed_check(&worker, None, Origin::Queueing, SET), Some(Check::Pause));
+}
+
+#[test]
 fn a_command_is_admitted_again_if_the_lease_has_just_arrived() {
     let worker = Worker::new(&node_in(None), 0);
     worker.node.role.enter_managed_mode();
