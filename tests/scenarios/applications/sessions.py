@@ -123,7 +123,7 @@ class Sessions(Application):
         # An event that was sent while a listener was away is gone.
         due = {session.key.encode() for session in ended if not self.allowances.lost_messages.touch(0, now)
                or ends[session][0] > self.allowances.lost_messages[-1][1]}
-        silent, deadline = due, now + 2
+        silent, deadline = due, time.monotonic() + 2
         while silent and time.monotonic() < deadline:
             self.listeners.read(0.05)
             silent = due.difference(*(listener.received for listener in self.listeners.all))
