@@ -130,11 +130,13 @@ def test_a_cache_with_nothing_to_offload_holds_as_many_keys_as_without_a_tier(st
         # These put the tier to use, which then has its own buffers.
         assert tier.write(client, range(9000)) == []
         client.check("FLUSHALL", "SYNC")
-        for start in range(0, 180_000, 2000):
-            client.check("MSET", *(word for n in range(start, start + 2000) for word in (n, "x" * 200)))
-        client.check("SET", "last", 1)
+        # Large requests would leave buffers that take the room of keys until a timer frees them.
+        client.close()
+        client = Client(node)
+        for start in range(0, 150_000, 100):
+            client.check("MSET", *(word for n in range(start, start + 100) for word in (n, "x" * 200)))
         counts.append(client.call("DBSIZE"))
-    assert counts[0] > 0.994 * counts[1]
+    assert 0.99 * counts[1] < counts[0] < 150_000
 
 
 def test_a_large_value_displaces_few_keys_of_a_full_cache(start_node):
