@@ -158,7 +158,8 @@ def steady_state(run, _reference):
 
 def depends_on_time(check, message):
     """Whether other runs on the same cores could have caused the failure."""
-    return check == "steady state" or (check == "progress" and "was held up" in message)
+    is_slow = any(words in message for words in ("was held up", "% full after", "timed out after"))
+    return check == "steady state" or (check == "progress" and is_slow)
 
 
 CHECKS = {
