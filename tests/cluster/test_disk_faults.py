@@ -1,5 +1,6 @@
 """Nodes and sentinels whose disks hang, fail or are slow."""
 
+import concurrent.futures
 import contextlib
 import json
 import signal
@@ -91,6 +92,22 @@ def test_a_handover_on_request_needs_no_disk(start_group):
         run("cluster", "failover", master.address, "--cluster", replica.address)
     assert replica.call("SET", "k", 1)
     assert master.info("replication")["master_port"] == replica.port
+
+
+@pytest.mark.real_timing
+def test_clients_wait_for_a_handover_that_a_slow_disk_delays(start_group):
+    group = start_group()
+    master, replica = pair(group)
+    sentinel = group.sentinels[0]
+    group.disks[sentinel].slow_down(1500)
+    writer = resp.Connection(master.port)
+    with concurrent.futures.ThreadPoolExecutor() as pool:
+        failover = pool.submit(run, "cluster", "failover", master.address, "--cluster", replica.address)
+        while not isinstance(reply := writer.call("INCR", "counter"), resp.Error) and not failover.done():
+            pass
+        group.disks[sentinel].repair()
+        failover.result()
+    assert reply.startswith(b"READONLY")
 
 
 def test_equally_broken_disks_cause_no_failover_and_reads_continue(start_group):

@@ -14,15 +14,17 @@ use slotward_types::{Epoch, Millis};
 use tokio::sync::{mpsc, oneshot};
 
 use super::agent::Input;
-use super::{ClusterChangeError, Control, changes, demotion, release};
+use super::{ClusterChangeError, Control, HANDOVER_TIMEOUT, changes, demotion, release};
 use crate::cluster::{control, open_slots, users};
 use crate::execution::{self, blocking, script};
 use crate::node::Node;
 use crate::persistence::rollback;
 use crate::replication::FollowOrder;
 
-/// Maximum time that commands are paused during a master change.
+/// Maximum time that commands are paused for one step of a master change.
 const PAUSE_MAX: Millis = Millis(1000);
+/// The same on a master that has given up its lease. The sentinels decide within the timeout.
+const HANDOVER_PAUSE_MAX: Millis = Millis(HANDOVER_TIMEOUT.as_millis() as u64 + PAUSE_MAX.0);
 /// The time that a node keeps redirecting clients after a handover.
 const LINGER: Duration = Duration::from_millis(50);
 const SCRIPT_POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -156,6 +158,8 @@ impl DataPlaneControl {
                 return self.follow(order).await;
             }
             Order::BecomeMaster { epoch } => {
+                // Clients are sent here by now, and the pause of the halt may have ended.
+                node.pause.hold(Paused::Everything, clock::boot_now() + PAUSE_MAX);
                 replication.become_master(node, self.me, epoch).await;
                 node.resume_regions(epoch).await;
                 // The sentinels' next acknowledgements grant the lease, which ends this pause.
@@ -271,16 +275,17 @@ impl DataPlaneControl {
     /// paused rather than refused: most master changes take a fraction of the maximum pause.
     async fn drain_and_release_lease(&self) {
         let node = &self.node;
-        if node.role.load().is_master() {
+        let is_master = node.role.load().is_master();
+        if is_master {
             node.cluster.maintenance.begin_handover(&node.pubsub, &node.maintenance_context());
         }
-        let hold = || node.pause.hold(Paused::Everything, clock::boot_now() + PAUSE_MAX);
+        let hold = |limit| node.pause.hold(Paused::Everything, clock::boot_now() + limit);
         // Commands waiting on a paused slot must not execute when its move is abandoned.
-        hold();
+        hold(PAUSE_MAX);
         node.cluster.moves.step_down().await;
         // The pause starts again here. A slow script may have used it up, and clients would then be
         // refused between the end of the lease and the news of the successor.
-        node.barrier.run(hold).await;
+        node.barrier.run(|| hold(if is_master { HANDOVER_PAUSE_MAX } else { PAUSE_MAX })).await;
         // Replies still pending after this are dropped with the lease.
         node.role.set_draining(true);
         node.flush_replies().await;
