@@ -84,6 +84,8 @@ pub(super) struct Estimate {
     pub(super) rare_value_bytes: u64,
     /// Whether evicting offloaded keys would empty the tier for next to no memory.
     pub(super) spares_offloaded: bool,
+    /// The memory that is kept for the hottest values, on average for each key.
+    hot_bytes_per_key: f64,
     /// See [`Lap::large_bytes`]. It falls slowly, because a lap may miss them all.
     large_bytes: u64,
     scarce_since: Option<Instant>,
@@ -117,6 +119,7 @@ impl Estimate {
         let data_share =
             |percent| percent_of(totals.maxmemory.saturating_sub(other_bytes), percent);
         self.surplus_bytes = movable_bytes.saturating_sub(data_share(hot_percent));
+        self.hot_bytes_per_key = data_share(hot_percent) as f64 / totals.keys.max(1) as f64;
 
         let kept_bytes =
             if self.is_cache { data_share(hot_percent + HOT_MARGIN_PERCENT) } else { 0 };
@@ -148,7 +151,11 @@ impl Estimate {
     /// The memory that offloading should free now.
     pub(super) fn wanted_bytes(&self, lap: &Lap, used_bytes: u64, maxmemory: u64) -> u64 {
         let above = |percent| used_bytes.saturating_sub(percent_of(maxmemory, percent));
-        let spare = above(OFFLOAD_PERCENT).min(self.surplus_bytes.saturating_sub(lap.freed_bytes));
+        // The surplus was seen in other slots. Laps go round in order, so without this check the slots
+        // that follow crowded ones would lose their hottest values on every round.
+        let has_surplus = lap.value_bytes as f64 >= self.hot_bytes_per_key * lap.keys as f64;
+        let surplus_bytes = if has_surplus { self.surplus_bytes } else { 0 };
+        let spare = above(OFFLOAD_PERCENT).min(surplus_bytes.saturating_sub(lap.freed_bytes));
         match (self.is_cache, self.is_exhausted) {
             (true, true) => spare,
             (true, false) if self.scarce_since.is_some() => spare.max(above(100)),
@@ -185,6 +192,20 @@ mod tests {
         assert_eq!(verdict(true, 100, 60, 100), (false, 10));
         assert_eq!(verdict(true, 100, 21, 100), (true, 2));
         assert_eq!(verdict(true, 100, 10, 100), (true, 0));
+    }
+
+    #[test]
+    fn slots_that_hold_only_their_hottest_values_keep_them_when_others_have_more() {
+        let lap = |percent: u64| Lap {
+            keys: FULL.keys / 100,
+            bytes: PERCENT,
+            value_bytes: percent * PERCENT / 100,
+            ..Lap::default()
+        };
+        let mut estimate = Estimate::new(true);
+        estimate.update(&lap(21), FULL, Instant::now());
+        let wanted = |percent| estimate.wanted_bytes(&lap(percent), FULL.bytes, FULL.maxmemory);
+        assert_eq!((wanted(15), wanted(20)), (0, 2 * PERCENT));
     }
 
     #[test]
