@@ -151,7 +151,8 @@ def steady_state(run, _reference):
 
     # After an early eviction, the application may spend its steps on errors.
     if "end" in run.readings and not _has_evicted_too_early(run):
-        (early, early_cores), (late, late_cores) = cost("start", "before the event"), cost("after the event", "end")
+        last_phase = ("after a rewrite", "second end") if "second end" in run.readings else ("after the event", "end")
+        (early, early_cores), (late, late_cores) = cost("start", "before the event"), cost(*last_phase)
         if late > COST_GROWTH * early and late_cores > early_cores + CORE_MARGIN:
             yield f"a step takes {late * 1e6:.0f} µs of CPU time at the end, and {early * 1e6:.0f} µs at the start"
 

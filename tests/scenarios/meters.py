@@ -31,6 +31,12 @@ class Reading(NamedTuple):
         return [value - earlier.counters[key] for key, value in self.counters.items()
                 if key[0] == field and key in earlier.counters]
 
+    def has_rewritten_since(self, earlier):
+        """Whether any node has worked on a rewrite of its AOF."""
+        flags = (value for reading in (earlier, self) for (field, _), value in reading.counters.items()
+                 if field == "aof_rewrite_in_progress")
+        return any(flags) or any(self.since(earlier, "aof_rewrites"))
+
 
 def _cpu_seconds(pid):
     fields = pathlib.Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
@@ -43,7 +49,8 @@ def read_counters(nodes):
         with contextlib.suppress(OSError):
             state = client.info(node.port, "replication", "persistence", "stats", "tier")
             for field in ("master_repl_offset", "aof_current_size", "tier_written_bytes", "tier_reads",
-                          "keyspace_hits", "keyspace_misses", "evicted_keys"):
+                          "keyspace_hits", "keyspace_misses", "evicted_keys", "aof_rewrites",
+                          "aof_rewrite_in_progress"):
                 counters[field, node.pid] = int(state.get(field, 0))
             counters["cpu", node.pid] = _cpu_seconds(node.pid)
     return counters

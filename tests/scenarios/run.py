@@ -117,6 +117,14 @@ class Run:
                 time.sleep(TRANSIT_S)
             self.event_period[1] = time.monotonic()
             self._calm_phase("after the event", "end")
+            # Rewrites start by themselves, and one would outweigh all steps of so short a phase.
+            if self.readings["end"].has_rewritten_since(self.readings["after the event"]):
+                self._wait_for_rewrites()
+                self._calm_phase("after a rewrite", "second end")
+
+    def _wait_for_rewrites(self):
+        for node in filter(harness.Process.alive, self.deployment.nodes()):
+            wait(lambda node=node: client.info(node.port, "persistence")["aof_rewrite_in_progress"] == "0", "a rewrite")
 
     def _calm_phase(self, *names):
         self.former_masters.update(master for site in self.deployment.remaining() for master in site.masters())
