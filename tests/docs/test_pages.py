@@ -186,9 +186,12 @@ STORIES = {
         "migration", ("One server into a cluster",), old_server() + NEW_CLUSTER,
         "redis-cli -c -h 10.0.1.1 -p 7000 GET old  # wait for data"),
 }
+# A cutover gives up if it cannot keep to its pause, as on a machine that runs other tests.
+CUTOVERS = ("migration of a cluster", "migration into a cluster")
 
 
-@pytest.mark.parametrize("name", STORIES)
+@pytest.mark.parametrize(
+    "name", [pytest.param(name, marks=[pytest.mark.real_timing] if name in CUTOVERS else []) for name in STORIES])
 def test_the_page_works_as_it_stands(name, tmp_path):
     story = STORIES[name]
     with Machines(tmp_path) as machines, contextlib.ExitStack() as stack:
