@@ -63,6 +63,8 @@ class Reader:
         machines.write_tools(folder)
         self.environment = {"PATH": f"{folder}:{os.environ['PATH']}", "HOME": "/root", "LC_ALL": "C.UTF-8"}
         self.environment |= timing.environment()
+        # The tools keep their progress there, and would otherwise resume an earlier test's.
+        self.environment["TMPDIR"] = str(folder.parent)
         self.files = {}
         self.written = set()
         self.until_interrupted = []
