@@ -159,7 +159,8 @@ def steady_state(run, _reference):
 
 def depends_on_time(check, message):
     """Whether other runs on the same cores could have caused the failure."""
-    is_slow = any(words in message for words in ("was held up", "% full after", "timed out after"))
+    # An export of a full tier reads every value from the disk. Any other tool's timeout counts at once.
+    is_slow = "was held up" in message or ("'export'" in message and "timed out after" in message)
     return check == "steady state" or (check == "progress" and is_slow)
 
 
