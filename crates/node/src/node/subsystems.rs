@@ -16,10 +16,12 @@ use slotward_node_base::services::disk_health::DiskHealth;
 use slotward_node_base::services::held_replies::HeldReplies;
 use slotward_node_base::services::http_port::HttpPort;
 use slotward_node_base::services::listening::ListenSockets;
+use slotward_node_base::services::loading::Loading;
 use slotward_node_base::services::maintenance::Maintenance;
 use slotward_node_base::services::pressure::Pressure;
 use slotward_node_base::services::proxy::Proxy;
 use slotward_node_base::services::rollback::Rollbacks;
+use slotward_node_base::services::saves::Saves;
 use slotward_node_base::services::secret_record::SecretRecord;
 use slotward_node_base::services::shutdown::Shutdown;
 use slotward_node_base::services::stalls::Stalls;
@@ -34,10 +36,8 @@ use crate::node::cluster_change::ControlPlane;
 use crate::node::directory::Directory;
 use crate::node::role::ServedSlots;
 use crate::state::aof::Aof;
-use crate::state::loading::Loading;
 use crate::state::moves::Moves;
 use crate::state::open_slots::OpenSlots;
-use crate::state::saves::Saves;
 
 /// The process's identity and lifecycle.
 pub struct Process {

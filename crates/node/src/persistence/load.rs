@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use slotward_keyspace::{Db, DbIndex, ExpiryPolicy, Key, Keyspace, Locked};
 use slotward_node_base::platform::clock;
 use slotward_node_base::platform::threads::Yielder;
+use slotward_node_base::services::loading::LoadProgress;
 use slotward_rdb::{
     Entry, Event, RawEntries, RdbError, RdbItem, ReadLimits, Reader, ReplicationAux,
 };
@@ -21,7 +22,6 @@ use super::parts::LoadedParts;
 use crate::execution::tier::Spill;
 use crate::node::capacity::CapacityError;
 use crate::node::live::LiveSettings;
-use crate::state::loading::LoadProgress;
 
 /// Maximum chunks queued per helper thread.
 const HELPER_QUEUE_CAPACITY: usize = 2;
@@ -29,8 +29,6 @@ const HELPER_QUEUE_CAPACITY: usize = 2;
 const PREFETCH_BATCH: usize = 16;
 /// Entries inserted per run. Limits how often threads contending for a slot hand over its lock.
 const INSERT_BATCH: usize = 16 * PREFETCH_BATCH;
-/// Maximum number of skipped keys that are logged by name.
-const LOGGED_SKIPS_MAX: u64 = 10;
 
 /// The auxiliary field with the database that the stream has selected at the snapshot's offset. A
 /// replica relays its master's bytes, so no `SELECT` need follow its snapshot.
@@ -445,32 +443,4 @@ fn parse_repl_position(aux: &BTreeMap<String, String>) -> Option<ReplicationAux>
     let offset = ReplOffset(aux.get("repl-offset")?.parse().ok()?);
     let db = aux.get(STREAM_DB_AUX).and_then(|db| db.parse().ok());
     Some(ReplicationAux { id, offset, db })
-}
-
-impl LoadProgress {
-    #[cold]
-    fn on_skipped(&self, key: &[u8], module: Option<&str>) {
-        let count = if module.is_some() { &self.module_records } else { &self.empty_keys };
-        if count.fetch_add(1, Ordering::Relaxed) >= LOGGED_SKIPS_MAX {
-            return;
-        }
-        let key = String::from_utf8_lossy(key);
-        match module {
-            None => tracing::info!("skipping empty key: {key}"),
-            Some(module) => {
-                tracing::warn!("skipping {key}: its value has module type {module}");
-            }
-        }
-    }
-
-    fn log_skipped(&self) {
-        let empty_keys = self.empty_keys.load(Ordering::Relaxed);
-        if empty_keys > 0 {
-            tracing::info!("empty keys skipped: {empty_keys}");
-        }
-        let module_records = self.module_records.load(Ordering::Relaxed);
-        if module_records > 0 {
-            tracing::warn!("module data records skipped: {module_records}");
-        }
-    }
 }

@@ -12,6 +12,7 @@ use slotward_encryption::key_store;
 use slotward_keyspace::{Db, DbIndex, ExpiryPolicy, Locked};
 use slotward_node_base::platform::clock;
 use slotward_node_base::platform::threads::allow_preemption;
+use slotward_node_base::services::loading::CurrentLoad;
 use slotward_node_base::services::regions::POSITIONS_AUX;
 use slotward_persistence::{Disk, FileSource};
 use slotward_system::Directory;
@@ -22,7 +23,6 @@ use crate::node::Node;
 use crate::persistence::load::{self, ExpiredKeyPolicy, LoadError, RdbMetadata};
 use crate::persistence::parts::LoadedParts;
 use crate::persistence::{aof, rollback, saves, snapshot};
-use crate::state::loading::CurrentLoad;
 
 /// What `rdbchecksum no` writes in place of the checksum at the end of an RDB.
 const NO_CHECKSUM: [u8; 8] = [0; 8];

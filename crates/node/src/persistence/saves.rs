@@ -1,4 +1,4 @@
-//! Scheduling and status of RDB saves.
+//! Starts RDB saves: on request, at save points and at shutdown.
 
 use std::io;
 use std::path::Path;
@@ -6,9 +6,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use slotward_config::{SavePoint, Settings};
+use slotward_config::Settings;
 use slotward_encryption::{EncryptedDisk, key_store};
 use slotward_node_base::services::pause::{Paused, UNTIL_RELEASED};
+use slotward_node_base::services::saves::SaveOutcome;
 use slotward_node_base::services::shutdown::ShutdownOptions;
 use slotward_system::Directory;
 use tokio::sync::oneshot;
@@ -16,10 +17,7 @@ use tokio::sync::oneshot;
 use crate::node::Node;
 use crate::persistence::disk_monitor;
 use crate::persistence::snapshot::{self, SaveError, SaveTarget, StartedSave};
-use crate::state::saves::{ActiveSave, Progress, Saves, now_s};
 
-/// Seconds after a failure before save points trigger again.
-const RETRY_DELAY_S: i64 = 5;
 /// Poll interval while waiting for a cancelled save to exit.
 const CANCEL_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Interval between measurements of free disk space.
@@ -40,55 +38,11 @@ pub enum SaveRefused {
     Failed(#[from] SaveError),
 }
 
-impl Saves {
-    /// Registers a new save. Only one may run at a time.
-    fn reserve(&self) -> Result<Arc<Progress>, SaveRefused> {
-        let mut state = self.state.lock();
-        if state.running.is_some() {
-            return Err(SaveRefused::Busy);
-        }
-        let progress = Arc::<Progress>::default();
-        state.last_attempt_s = now_s();
-        state.running =
-            Some(ActiveSave { started_at_s: state.last_attempt_s, progress: progress.clone() });
-        Ok(progress)
+fn outcome_of(error: &SaveError) -> SaveOutcome {
+    match error {
+        SaveError::Stopped => SaveOutcome::Cancelled,
+        SaveError::Io(_) => SaveOutcome::Failed,
     }
-
-    fn on_ended(&self, outcome: Result<u64, &SaveError>) {
-        let mut state = self.state.lock();
-        let Some(save) = state.running.take() else { return };
-        state.last_cow_bytes = save.progress.cow_bytes.load(Ordering::Relaxed);
-        match outcome {
-            Ok(changes) => {
-                state.last_save_s = now_s();
-                state.last_duration_s = state.last_save_s - save.started_at_s;
-                state.count += 1;
-                // The count at the start of the snapshot: writes since then are not in the file.
-                state.saved_changes = changes;
-                self.failures.store(0, Ordering::Relaxed);
-            }
-            Err(SaveError::Stopped) => {}
-            Err(SaveError::Io(_)) => _ = self.failures.fetch_add(1, Ordering::Relaxed),
-        }
-    }
-
-    /// The save point that is due, given the node's total change count.
-    fn due_save_point(&self, points: &[SavePoint], changes: u64) -> Option<SavePoint> {
-        let unsaved_changes = self.unsaved_changes(changes);
-        let state = self.state.lock();
-        if state.running.is_some()
-            || (self.has_failed() && now_s() - state.last_attempt_s <= RETRY_DELAY_S)
-        {
-            return None;
-        }
-        due_save_point(points, unsaved_changes, now_s() - state.last_save_s)
-    }
-}
-
-/// The first save point reached by `changes` and `seconds`.
-fn due_save_point(points: &[SavePoint], changes: u64, seconds: i64) -> Option<SavePoint> {
-    let reached = |point: &&SavePoint| changes >= point.changes && seconds > point.seconds as i64;
-    points.iter().find(reached).copied()
 }
 
 /// The directory and name of the snapshot file, after resolving symbolic links.
@@ -105,7 +59,7 @@ pub async fn begin(node: &Arc<Node>) -> Result<oneshot::Receiver<Result<(), Stri
     }
     let settings = node.live.load().settings.clone();
     let (directory, name) = rdb_location(&settings).map_err(SaveError::Io)?;
-    let progress = node.persistence.saves.reserve()?;
+    let progress = node.persistence.saves.reserve().ok_or(SaveRefused::Busy)?;
     let target = SaveTarget { disk: Arc::new(directory), name, is_aof_base: false, progress };
     let result = snapshot::begin_save(node, target, || node.stats.changes()).await;
     let saving = result.inspect_err(|error| {
@@ -135,18 +89,18 @@ fn on_failed(node: &Node, error: &SaveError) {
     if let SaveError::Io(error) = error {
         node.persistence.disk.snapshots.set_error(Some(error));
     }
-    node.persistence.saves.on_ended(Err(error));
+    node.persistence.saves.on_ended(outcome_of(error));
 }
 
 async fn finish(node: &Node, saving: StartedSave<u64>) -> Result<(), String> {
     match saving.handle.finish().await {
         Ok(bytes) => {
-            node.persistence.saves.on_ended(Ok(saving.at_start));
+            node.persistence.saves.on_ended(SaveOutcome::Saved { changes: saving.at_start });
             tracing::info!(bytes, "DB saved on disk");
             Ok(())
         }
         Err(error @ SaveError::Stopped) => {
-            node.persistence.saves.on_ended(Err(&error));
+            node.persistence.saves.on_ended(outcome_of(&error));
             tracing::info!("the snapshot was cancelled");
             Err("ERR The snapshot was cancelled by another command".to_owned())
         }
@@ -271,51 +225,5 @@ pub async fn save_on_shutdown(node: &Arc<Node>, request: ShutdownOptions) -> boo
             node.pause.release_hold();
             false
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn save_point_needs_both_time_and_changes() {
-        let points =
-            [SavePoint { seconds: 3600, changes: 1 }, SavePoint { seconds: 60, changes: 100 }];
-        for (why, changes, seconds, want) in [
-            ("nothing changed", 0, 10_000, None),
-            ("few changes, old save", 1, 3601, Some(3600)),
-            ("few changes, recent save", 99, 3600, None),
-            ("much, lately", 100, 61, Some(60)),
-            ("many changes, just saved", 1_000_000, 60, None),
-        ] {
-            assert_eq!(
-                due_save_point(&points, changes, seconds).map(|point| point.seconds),
-                want,
-                "{why}"
-            );
-        }
-    }
-
-    #[test]
-    fn saves_are_exclusive_and_failure_is_recorded() {
-        let saves = Saves::default();
-        let settings = slotward_config::Config::new().settings().clone();
-        saves.reserve().unwrap();
-        assert!(matches!(saves.reserve(), Err(SaveRefused::Busy)));
-        saves.on_ended(Err(&SaveError::Stopped));
-        assert!(!saves.refuses_writes(&settings), "the save was cancelled");
-        saves.reserve().unwrap();
-        saves.on_ended(Err(&SaveError::Io(std::io::ErrorKind::StorageFull.into())));
-        assert!(saves.refuses_writes(&settings));
-        assert_eq!(
-            saves.due_save_point(&[SavePoint { seconds: 0, changes: 0 }], 1),
-            None,
-            "not at once"
-        );
-        saves.reserve().unwrap();
-        saves.on_ended(Ok(7));
-        assert!(!saves.refuses_writes(&settings));
-        assert_eq!(saves.unsaved_changes(10), 3);
     }
 }

@@ -12,6 +12,7 @@ use slotward_failover::NodeEvent;
 use slotward_keyspace::Detached;
 use slotward_node_base::platform::memory;
 use slotward_node_base::platform::random::random_id;
+use slotward_node_base::services::loading::CurrentLoad;
 use slotward_replication::{Framing, Identities, Payload, PayloadProgress, Resume, StreamParser};
 use slotward_topology::SlotMarker;
 use slotward_types::{ReplId, ReplOffset};
@@ -25,7 +26,6 @@ use super::load_plan::{LoadPlan, OldData};
 use super::wire::Wire;
 use super::{KEEPALIVE, divergence};
 use crate::persistence::load::LoadError;
-use crate::state::loading::CurrentLoad;
 use crate::state::master_link::LinkPhase;
 
 /// Maximum RDB chunks queued for the loader.

@@ -8,6 +8,7 @@ use slotward_encryption::SpoolFile;
 use slotward_keyspace::{Detached, Keyspace};
 use slotward_node_base::platform::memory;
 use slotward_node_base::platform::threads::allow_preemption;
+use slotward_node_base::services::loading::{CurrentLoad, LoadProgress};
 use slotward_node_base::services::regions::POSITIONS_AUX;
 use tokio::sync::oneshot;
 
@@ -17,7 +18,6 @@ use crate::node::live::LiveSettings;
 use crate::persistence::load::{self, ExpiredKeyPolicy, LoadError, RdbMetadata, STREAM_DB_AUX};
 use crate::persistence::parts::LoadedParts;
 use crate::replication::spool_file;
-use crate::state::loading::{CurrentLoad, LoadProgress};
 
 /// Number of loader threads. Few, because the old data is still being served.
 const THREADS: usize = 2;

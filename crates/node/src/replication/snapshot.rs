@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use slotward_encryption::{SpoolFile, key_store};
 use slotward_node_base::platform::clock;
 use slotward_node_base::platform::random::{random_bytes, random_id};
+use slotward_node_base::services::saves::Progress;
 use slotward_rdb::Dialect;
 use slotward_replication::{LogReader, Peer, StreamPoint};
 use tokio::sync::{mpsc, oneshot};
@@ -18,7 +19,6 @@ use tokio::sync::{mpsc, oneshot};
 use crate::node::Node;
 use crate::persistence::snapshot::{PreparedSnapshot, Pressure, Snapshot};
 use crate::state::full_syncs::{Chunk, FullSyncs, RdbBody, Spool, StartedSnapshot, WaitingReplica};
-use crate::state::saves::Progress;
 
 /// Chunks queued per replica before the snapshot thread blocks.
 const QUEUED_CHUNKS_MAX: usize = 8;

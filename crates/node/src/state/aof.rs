@@ -7,12 +7,11 @@ use std::time::Instant;
 
 use parking_lot::Mutex;
 use slotward_node_base::services::held_replies::HeldReplies;
+use slotward_node_base::services::saves::Progress;
 use slotward_persistence::aof::RewriteBackoff;
 use slotward_replication::ReaderHandle;
 use slotward_types::{Backoff, Millis, ReplOffset};
 use tokio::sync::Notify;
-
-use super::saves::Progress;
 
 /// Writers are held once the AOF lags this many bytes behind the replication log.
 pub(crate) const LAG_BYTES_MAX: u64 = 64 << 20;

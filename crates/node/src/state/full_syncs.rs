@@ -4,11 +4,10 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use slotward_encryption::SpoolFile;
+use slotward_node_base::services::saves::Progress;
 use slotward_rdb::Dialect;
 use slotward_replication::{LogReader, StreamPoint};
 use tokio::sync::{mpsc, oneshot};
-
-use super::saves::Progress;
 
 /// An RDB chunk, or the error that ended the snapshot.
 pub(crate) type Chunk = Result<Arc<Vec<u8>>, String>;

@@ -6,13 +6,9 @@
 pub mod aof;
 pub(crate) mod full_syncs;
 pub(crate) mod handover;
-pub mod loading;
 pub(crate) mod log_timestamps;
 pub(crate) mod master_link;
-pub mod migration_gate;
-pub mod move_reports;
 pub mod moves;
 pub mod open_slots;
 pub mod replicas;
 pub mod replication;
-pub mod saves;

@@ -9,12 +9,11 @@ use parking_lot::Mutex;
 use slotward_failover::{MoveEvent, Piece, StageKey};
 use slotward_keyspace::{DbIndex, Keyspace};
 use slotward_node_base::services::fencing::Fencing;
+use slotward_node_base::services::move_reports::Reports;
 use slotward_node_base::services::replica_slots::ReplicaSlots;
 use slotward_topology::{Member, MoveId, ShardId, SlotRanges, Topology};
 use slotward_types::{ReplOffset, Slot};
 use tokio::sync::{Notify, mpsc, oneshot};
-
-use super::move_reports::Reports;
 
 /// A message to the slot move task.
 pub(crate) enum Event {

@@ -5,10 +5,9 @@ use std::fmt::Write as _;
 
 use parking_lot::Mutex;
 use slotward_keyspace::DbIndex;
+use slotward_node_base::services::migration_gate::MigrationGate;
 use slotward_topology::SlotRanges;
 use slotward_types::{NodeId, Slot};
-
-use super::migration_gate::MigrationGate;
 
 /// A slot's migration state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -67,11 +67,8 @@ pub(super) async fn run_as_owner<Q: ShardQuery>(
     let retry = || Ok(ShardReply { slots: SlotRanges::new(), parts: Vec::new() });
     let node = call.node;
     let gate = &call.node.cluster.open_slots.gate;
-    let _turn = if node.cluster.open_slots.is_empty() {
-        None
-    } else {
-        Some(gate.wait_for_turn(&gate.queries, &gate.transfers).await)
-    };
+    let _turn =
+        if node.cluster.open_slots.is_empty() { None } else { Some(gate.begin_query().await) };
     let Some(version) = gate.version() else { return retry() };
     let (targets, importing) = node.cluster.open_slots.by_direction();
     let mut owned = slots.clone();

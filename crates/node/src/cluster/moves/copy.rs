@@ -11,6 +11,7 @@ use slotward_keyspace::{
     WalkStep,
 };
 use slotward_node_base::platform::threads::{Yielder, allow_preemption};
+use slotward_node_base::services::move_reports::Progress;
 use slotward_node_base::services::pressure::{PendingEntry, Pressure};
 use slotward_rdb::dump;
 use slotward_replication::FrameReader;
@@ -19,7 +20,6 @@ use slotward_types::{Slot, UnixMillis, slot_of};
 use tokio::sync::mpsc;
 
 use crate::node::Node;
-use crate::state::move_reports::Progress;
 
 /// Target size of one snapshot part.
 const PART_BYTES: usize = 256 << 10;

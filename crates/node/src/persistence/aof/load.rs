@@ -14,6 +14,7 @@ use slotward_config::Settings;
 use slotward_encryption::{EncryptedDisk, key_store};
 use slotward_keyspace::DbIndex;
 use slotward_node_base::platform::random::random_id;
+use slotward_node_base::services::loading::CurrentLoad;
 use slotward_persistence::aof::{
     CommandFile, Journal, Segment, Verdict, Verifier, check, has_rdb_magic, is_emptied_base,
 };
@@ -36,7 +37,6 @@ use crate::node::feature::LocalFuture;
 use crate::persistence::load::ExpiredKeyPolicy;
 use crate::persistence::{loading, snapshot};
 use crate::state::aof::Phase;
-use crate::state::loading::CurrentLoad;
 
 /// Timeout and poll interval for `DEBUG LOADAOF` while it waits for a base.
 const BASE_WAIT_TIMEOUT: Duration = Duration::from_secs(60);

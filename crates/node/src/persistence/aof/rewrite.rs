@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 use slotward_config::Settings;
 use slotward_node_base::platform::clock;
 use slotward_node_base::platform::random::random_id;
+use slotward_node_base::services::saves::Progress;
 use slotward_persistence::Disk;
 use slotward_persistence::aof::{AofPart, BaseFormat, GrowthLimits, Retry, RewriteBackoff};
 use slotward_types::{Backoff, Millis};
@@ -24,7 +25,6 @@ use super::{commands_base, directory};
 use crate::node::Node;
 use crate::persistence::snapshot::{SaveTarget, begin_save};
 use crate::state::aof::{Aof, Phase, Rewrites, RunningRewrite};
-use crate::state::saves::Progress;
 
 /// The delay after failing to start the AOF.
 const RESTART_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));

@@ -23,6 +23,7 @@ use slotward_node_base::platform::clock;
 use slotward_node_base::platform::threads::{Yielder, allow_preemption};
 use slotward_node_base::services::pressure::PendingEntry;
 use slotward_node_base::services::regions::POSITIONS_AUX;
+use slotward_node_base::services::saves::Progress;
 use slotward_rdb::{Dialect, Preamble, RdbOptions, ReplicationAux, Section, Writer};
 use slotward_replication::StreamPoint;
 use slotward_topology::ShardId;
@@ -30,7 +31,6 @@ use slotward_types::{Epoch, Slot, slot_of};
 
 use crate::node::Node;
 use crate::persistence::parts::{self, LateFields};
-use crate::state::saves::Progress;
 
 pub(crate) use save::{
     SaveError, SaveTarget, StartedSave, begin_save, begin_save_slots, remove_temp_files,

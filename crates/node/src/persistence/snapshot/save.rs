@@ -5,12 +5,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, mpsc};
 
 use slotward_node_base::platform::threads::{Yielder, allow_preemption, pin_to_cpus};
+use slotward_node_base::services::saves::Progress;
 use slotward_persistence::{Disk, Replacement};
 use tokio::sync::oneshot;
 
 use super::{PreparedSnapshot, Snapshot};
 use crate::node::Node;
-use crate::state::saves::Progress;
 
 /// Chunks queued for the disk before the snapshot thread blocks.
 const QUEUED_CHUNKS_MAX: usize = 8;

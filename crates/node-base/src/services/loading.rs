@@ -6,10 +6,13 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use slotward_node_base::platform::clock;
+
+use crate::platform::clock;
 
 /// Interval between progress log lines.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
+/// Maximum number of skipped keys that are logged by name.
+const LOGGED_SKIPS_MAX: u64 = 10;
 
 /// The current or most recent load.
 #[derive(Debug, Default)]
@@ -32,7 +35,7 @@ pub struct CurrentLoad {
 
 impl CurrentLoad {
     /// A load of this many bytes that starts now.
-    pub(crate) fn new(bytes_total: u64) -> Arc<CurrentLoad> {
+    pub fn new(bytes_total: u64) -> Arc<CurrentLoad> {
         let started_at_ms = clock::unix_now().0;
         Arc::new(CurrentLoad { started_at_ms, bytes_total, progress: LoadProgress::default() })
     }
@@ -55,7 +58,7 @@ impl CurrentLoad {
     }
 
     /// Awaits one step of the load, logging progress periodically.
-    pub(crate) async fn with_progress_log<F: Future>(&self, step: F) -> F::Output {
+    pub async fn with_progress_log<F: Future>(&self, step: F) -> F::Output {
         let mut step = std::pin::pin!(step);
         let mut ticks = tokio::time::interval(PROGRESS_INTERVAL);
         ticks.tick().await;
@@ -92,14 +95,14 @@ impl Loading {
     }
 
     /// Like [`Loading::begin`], for a full sync that has dropped the old data. Call in the barrier.
-    pub(crate) fn begin_without_data(&self, current: Arc<CurrentLoad>) {
+    pub fn begin_without_data(&self, current: Arc<CurrentLoad>) {
         self.current.store(current);
         self.is_data_dropped.store(true, Ordering::Release);
         self.active.store(true, Ordering::Release);
     }
 
     /// Whether the keyspace is empty, although the log's position and the files describe data.
-    pub(crate) fn is_data_dropped(&self) -> bool {
+    pub fn is_data_dropped(&self) -> bool {
         self.is_data_dropped.load(Ordering::Acquire)
     }
 
@@ -120,16 +123,45 @@ pub struct LoadProgress {
     /// Keys dropped because they had expired.
     pub expired_keys: AtomicU64,
     /// Empty collections skipped.
-    pub(crate) empty_keys: AtomicU64,
+    empty_keys: AtomicU64,
     /// Module values and auxiliary data skipped.
-    pub(crate) module_records: AtomicU64,
-    pub(crate) stopped: AtomicBool,
+    pub module_records: AtomicU64,
+    /// Whether the load was cancelled.
+    pub stopped: AtomicBool,
 }
 
 impl LoadProgress {
     /// Whether any module data was skipped.
-    pub(crate) fn has_skipped_modules(&self) -> bool {
+    pub fn has_skipped_modules(&self) -> bool {
         self.module_records.load(Ordering::Relaxed) > 0
+    }
+
+    /// Counts a key that is empty, or that has a value of this module type.
+    #[cold]
+    pub fn on_skipped(&self, key: &[u8], module: Option<&str>) {
+        let count = if module.is_some() { &self.module_records } else { &self.empty_keys };
+        if count.fetch_add(1, Ordering::Relaxed) >= LOGGED_SKIPS_MAX {
+            return;
+        }
+        let key = String::from_utf8_lossy(key);
+        match module {
+            None => tracing::info!("skipping empty key: {key}"),
+            Some(module) => {
+                tracing::warn!("skipping {key}: its value has module type {module}");
+            }
+        }
+    }
+
+    /// Logs how many keys and records were skipped.
+    pub fn log_skipped(&self) {
+        let empty_keys = self.empty_keys.load(Ordering::Relaxed);
+        if empty_keys > 0 {
+            tracing::info!("empty keys skipped: {empty_keys}");
+        }
+        let module_records = self.module_records.load(Ordering::Relaxed);
+        if module_records > 0 {
+            tracing::warn!("module data records skipped: {module_records}");
+        }
     }
 
     /// Cancels the load.

@@ -13,8 +13,8 @@ const TURN_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Debug, Default)]
 pub struct MigrationGate {
     queue: Mutex<()>,
-    pub(crate) queries: AtomicUsize,
-    pub(crate) transfers: AtomicUsize,
+    queries: AtomicUsize,
+    transfers: AtomicUsize,
     transfers_started: AtomicU64,
     turn_ended: Notify,
 }
@@ -44,11 +44,12 @@ impl MigrationGate {
         turn
     }
 
-    pub(crate) async fn wait_for_turn<'g>(
-        &'g self,
-        own: &'g AtomicUsize,
-        other: &AtomicUsize,
-    ) -> Turn<'g> {
+    /// Registers a fan-out query.
+    pub async fn begin_query(&self) -> Turn<'_> {
+        self.wait_for_turn(&self.queries, &self.transfers).await
+    }
+
+    async fn wait_for_turn<'g>(&'g self, own: &'g AtomicUsize, other: &AtomicUsize) -> Turn<'g> {
         let wait = async {
             let _first = self.queue.lock().await;
             while other.load(SeqCst) > 0 {
@@ -65,7 +66,7 @@ impl MigrationGate {
     }
 
     /// A number that changes with every transfer. `None` during one.
-    pub(crate) fn version(&self) -> Option<u64> {
+    pub fn version(&self) -> Option<u64> {
         let started = self.transfers_started.load(SeqCst);
         (self.transfers.load(SeqCst) == 0).then_some(started)
     }

@@ -37,7 +37,7 @@ pub struct Report {
 #[derive(Debug, Default)]
 pub struct Progress {
     /// Keys copied so far.
-    pub(crate) keys_copied: AtomicU64,
+    pub keys_copied: AtomicU64,
     /// The key count just before the copy started.
     keys_total: u64,
 }
@@ -61,7 +61,7 @@ impl Reports {
     }
 
     /// Starts tracking a copy of `total` keys, replacing any earlier attempt.
-    pub(crate) fn begin_copy(&self, id: MoveId, total: u64) -> Arc<Progress> {
+    pub fn begin_copy(&self, id: MoveId, total: u64) -> Arc<Progress> {
         let progress = Arc::new(Progress { keys_copied: AtomicU64::new(0), keys_total: total });
         if let Some(report) = self.0.lock().iter_mut().rfind(|report| report.id == id) {
             report.progress = progress.clone();
@@ -69,14 +69,15 @@ impl Reports {
         progress
     }
 
-    pub(crate) fn on_error(&self, id: MoveId, error: String) {
+    /// Records why a copy could not be stored.
+    pub fn on_error(&self, id: MoveId, error: String) {
         if let Some(report) = self.0.lock().iter_mut().rfind(|report| report.id == id) {
             report.error = error;
         }
     }
 
     /// Updates the reports from a newer topology, keeping the newest `reports_max`.
-    pub(crate) fn on_topology(
+    pub fn on_topology(
         &self,
         now: UnixMillis,
         reports_max: usize,
