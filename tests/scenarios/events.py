@@ -20,6 +20,7 @@ CONDITION_S = 4
 # How long a snapshot is made to take, as that of a larger data set would.
 SNAPSHOT_S = 3
 SLOW_FSYNC_S = 5
+HANDOVER_STALL_S = 6
 STUCK_SCRIPT = "redis.call('INCR', KEYS[1]) while true do redis.call('EXISTS', KEYS[1]) end"
 
 SNAPSHOT_MEMORY = "A snapshot, AOF rewrite, full sync or backup"
@@ -249,6 +250,21 @@ def sigterm(run):
     master = run.busiest_shard().master
     with run.changing_master():
         master.process.terminate()
+        _restart_after_exit(master, "SIGTERM")
+
+
+@event("stalled-handover", "`SIGTERM` of a master whose replicas stall", needs={"replicas"},
+       memory_rows=FULL_SYNC_MEMORY, copies_data=True)
+def sigterm_with_stalled_replicas(run):
+    """They stall once the shutdown has begun, for longer than the sentinels allow a handover."""
+    master, replicas = run.busiest_shard()
+    with run.changing_master():
+        with contextlib.ExitStack() as stall:
+            master.process.terminate()
+            time.sleep(0.002)
+            for replica in replicas:
+                stall.enter_context(_stopped(replica))
+            time.sleep(HANDOVER_STALL_S)
         _restart_after_exit(master, "SIGTERM")
 
 

@@ -30,7 +30,7 @@ use crate::message::{
 use crate::plant::enforced;
 use crate::promise_for;
 use persist::PendingPersist;
-use stop::GracefulStop;
+use stop::{GracefulStop, RunState};
 
 /// Grace period for receiving only stale topologies, as happens while a starting sentinel replays
 /// its log.
@@ -131,7 +131,7 @@ pub struct NodeMachine {
     /// Whether the topology matches this node's registration.
     is_registered: bool,
     stopping: Option<GracefulStop>,
-    stopped: bool,
+    run_state: RunState,
     /// This node's final offset as a deposed master, kept until it is committed to the Raft log.
     final_offset: Option<FinalOffset>,
     last_id: u64,
@@ -210,7 +210,7 @@ impl NodeMachine {
             register_proposal: None,
             is_registered: false,
             stopping: None,
-            stopped: false,
+            run_state: RunState::Running,
             final_offset: None,
             last_id: 0,
             config,
@@ -432,7 +432,8 @@ impl NodeMachine {
             NodeEvent::StopRequested => {
                 self.stopping.get_or_insert(GracefulStop { started_at: now, last_request: None });
             }
-            NodeEvent::StopCancelled => self.stopping = self.stopping.filter(|_| self.stopped),
+            NodeEvent::StopCancelled => self.cancel_stop(effects),
+            NodeEvent::Resumed => self.run_state = RunState::Running,
         }
     }
 
@@ -946,7 +947,7 @@ impl NodeMachine {
             && now >= master.serve_from
             // The timing may have been raised since then.
             && now >= self.promise_expiry(master.epoch)
-            && !self.stopped
+            && self.run_state == RunState::Running
     }
 
     fn majority(&self) -> usize {

@@ -144,6 +144,8 @@ pub enum NodeEvent {
     StopRequested,
     /// Shutdown was aborted. A handover in progress continues.
     StopCancelled,
+    /// The data plane has completed [`NodeEffect::Resume`].
+    Resumed,
 }
 
 /// An output of the node's state machine. Effects may be executed immediately: the machine delays
@@ -226,6 +228,8 @@ pub enum NodeEffect {
     },
     /// The process may exit once it has stopped executing and sent all pending replies.
     Stop,
+    /// Undo [`NodeEffect::Stop`] once it is complete, then send [`NodeEvent::Resumed`].
+    Resume,
 }
 
 /// The data plane's state, sampled by the I/O layer before each step.

@@ -1,5 +1,5 @@
-//! Pauses commands until a deadline or a release: `CLIENT PAUSE`, and the internal hold during a
-//! master change.
+//! Pauses commands until a deadline or a release: `CLIENT PAUSE`, and the internal holds during a
+//! master change and a shutdown.
 
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 
@@ -31,6 +31,9 @@ const CLIENT_PAUSE_MASK: u8 = (1 << HELD_SHIFT) - 1;
 const HELD_MASK: u8 = CLIENT_PAUSE_MASK << HELD_SHIFT;
 /// Set while writes wait for a switch between regions.
 const SWITCHING_BIT: u8 = 1 << 4;
+/// Bit position of the shutdown's [`Paused`].
+const SHUTDOWN_SHIFT: u32 = 5;
+const SHUTDOWN_MASK: u8 = CLIENT_PAUSE_MASK << SHUTDOWN_SHIFT;
 
 /// The pause of a node.
 #[derive(Debug, Default)]
@@ -95,9 +98,21 @@ impl Pause {
         }
     }
 
-    /// The data commands that are held until the shard's master is known.
+    /// The data commands that are held until the shard's master is known, or by a shutdown.
     #[cold]
     pub fn hold_mode(&self) -> Paused {
+        self.handover_mode().max(self.shutdown_mode())
+    }
+
+    fn shutdown_mode(&self) -> Paused {
+        match (self.state.load(Ordering::Acquire) & SHUTDOWN_MASK) >> SHUTDOWN_SHIFT {
+            0 => Paused::Nothing,
+            1 => Paused::Writes,
+            _ => Paused::Everything,
+        }
+    }
+
+    fn handover_mode(&self) -> Paused {
         Self::unless_expired(
             (self.state.load(Ordering::Acquire) & HELD_MASK) >> HELD_SHIFT,
             &self.held_until,
@@ -115,6 +130,18 @@ impl Pause {
         if self.state.fetch_and(!HELD_MASK, Ordering::AcqRel) & HELD_MASK != 0 {
             self.changed.notify_waiters();
         }
+    }
+
+    /// Holds data commands until the process exits. Unlike [`Pause::hold`], this outlasts a new
+    /// lease or role: a write after it would reach no replica and no snapshot.
+    pub fn hold_for_shutdown(&self, state: Paused) {
+        self.state.fetch_or((state as u8) << SHUTDOWN_SHIFT, Ordering::AcqRel);
+    }
+
+    /// Undoes [`Pause::hold_for_shutdown`].
+    pub fn release_shutdown_hold(&self) {
+        self.state.fetch_and(!SHUTDOWN_MASK, Ordering::AcqRel);
+        self.changed.notify_waiters();
     }
 
     /// Starts or extends a pause; the stricter mode wins. Call inside the worker barrier, so that
@@ -160,11 +187,13 @@ impl Pause {
             if !self.blocks(writes) {
                 return;
             }
-            if writes && self.state.load(Ordering::Acquire) & SWITCHING_BIT != 0 {
+            let allowed = if writes { Paused::Nothing } else { Paused::Writes };
+            let is_switching = writes && self.state.load(Ordering::Acquire) & SWITCHING_BIT != 0;
+            if is_switching || self.shutdown_mode() > allowed {
                 changed.await;
                 continue;
             }
-            let is_held = self.hold_mode() > if writes { Paused::Nothing } else { Paused::Writes };
+            let is_held = self.handover_mode() > allowed;
             let paused_until = if is_held { &self.held_until } else { &self.paused_until };
             let remaining = Millis(paused_until.load(Ordering::Acquire)).since(clock::boot_now());
             let remaining = std::time::Duration::from_millis(remaining.0 + 1);
@@ -207,5 +236,16 @@ mod tests {
         pause.end();
         pause.hold(Paused::Everything, Millis(0));
         assert_eq!(pause.data_mode(), Paused::Nothing, "a hold expires");
+    }
+
+    #[test]
+    fn a_shutdown_hold_outlasts_a_master_change() {
+        let pause = Pause::default();
+        pause.hold_for_shutdown(Paused::Writes);
+        pause.hold(Paused::Everything, clock::boot_now() + Millis(100_000));
+        pause.release_hold();
+        assert_eq!(pause.data_mode(), Paused::Writes);
+        pause.release_shutdown_hold();
+        assert_eq!(pause.data_mode(), Paused::Nothing);
     }
 }

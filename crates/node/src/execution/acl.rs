@@ -171,6 +171,10 @@ impl ExecutionContext<'_> {
         };
         let user = self.conn.current_permissions(acl_request.registry)?;
         let Err(denied) = user.check(&acl_request) else {
+            // The ban on writes in a read-only script comes before the options of `SORT`.
+            if matches!(origin, Origin::Script(script) if script.is_read_only && request.writes()) {
+                return None;
+            }
             return user.denied_option(&acl_request).map(|option| {
                 format!("ERR {option} option of SORT denied due to insufficient ACL permissions.")
             });

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use slotward_config::Settings;
 use slotward_encryption::{EncryptedDisk, key_store};
-use slotward_node_base::services::pause::{Paused, UNTIL_RELEASED};
+use slotward_node_base::services::pause::Paused;
 use slotward_node_base::services::saves::SaveOutcome;
 use slotward_node_base::services::shutdown::ShutdownOptions;
 use slotward_system::Directory;
@@ -194,15 +194,15 @@ pub fn saves_on_shutdown(node: &Node, request: ShutdownOptions) -> bool {
     is_wanted && !node.persistence.loading.is_data_dropped()
 }
 
-/// Saves before shutdown, if required. Returns `false` if shutdown must be aborted. Command
-/// execution stays paused unless the save fails.
+/// Saves before shutdown, if required. Returns `false` if shutdown must be aborted. Commands stay
+/// paused until the process exits or the shutdown is aborted.
 pub async fn save_on_shutdown(node: &Arc<Node>, request: ShutdownOptions) -> bool {
     node.persistence.saves.stop();
     if !saves_on_shutdown(node, request) {
         return true;
     }
     // Writes acknowledged from here on would be missing from the file.
-    node.barrier.run(|| node.pause.hold(Paused::Everything, UNTIL_RELEASED)).await;
+    node.barrier.run(|| node.pause.hold_for_shutdown(Paused::Everything)).await;
     node.flush_replies().await;
     tracing::info!("Saving the final RDB snapshot before exiting.");
     let failures = node.persistence.saves.failures.load(Ordering::Relaxed);
@@ -222,7 +222,6 @@ pub async fn save_on_shutdown(node: &Arc<Node>, request: ShutdownOptions) -> boo
             tracing::warn!("Error trying to save the DB, can't exit.");
             // Only the client that requested the shutdown sees the error.
             node.persistence.saves.failures.store(failures, Ordering::Relaxed);
-            node.pause.release_hold();
             false
         }
     }

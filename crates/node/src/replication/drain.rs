@@ -2,15 +2,16 @@
 //!
 //! Writes are paused in the meantime, so that the replicas can catch up. Reads are served.
 
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use slotward_node_base::platform::clock;
 use slotward_node_base::services::pause::Paused;
 use slotward_node_base::services::shutdown::ReplicaCatchUp;
-use slotward_types::{Millis, ReplOffset};
+use slotward_types::{Millis, NodeId, ReplOffset};
 
 use crate::node::Node;
-use crate::replication::UNTIL_RELEASED;
 use crate::state::replicas::{Replica, ReplicaState};
 
 /// Recheck interval when no acknowledgement arrives.
@@ -22,10 +23,20 @@ const HANDOVER_PERMILLE: u64 = 200;
 /// The replicas that must catch up.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum DrainScope {
-    /// Every streaming replica.
+    /// Every replica. In a managed shard, one of them must also be promotable.
     All,
     /// One promotable replica. The other replicas catch up from it after the failover.
     Successor,
+}
+
+/// The links that one shutdown waits for.
+///
+/// A handover that fails confirms the master in a new epoch, which closes its links. Those stay here
+/// until their replicas reconnect, because the replicas still need the last writes.
+struct Drain<'n> {
+    node: &'n Node,
+    deadline: Millis,
+    links: Vec<Arc<Replica>>,
 }
 
 /// Waits up to `shutdown-timeout` seconds until the process can exit without data loss. In a
@@ -35,25 +46,25 @@ pub async fn drain_for_shutdown(node: &Node, leave: impl Future<Output = ()>) {
     let is_managed = node.role.load().is_managed();
     let millis_per_second = if is_managed { 1000 - HANDOVER_PERMILLE } else { 1000 };
     let deadline = clock::boot_now() + Millis(seconds.saturating_mul(millis_per_second));
+    let mut drain = Drain::new(node, deadline);
     if is_managed {
         // Keep serving meanwhile. The last second is left for the replica to catch up.
         while has_no_usable_successor(node) && clock::boot_now() + Millis(1000) < deadline {
             tokio::time::sleep(TICK).await;
         }
-        wait(node, deadline, DrainScope::Successor).await;
+        drain.wait(DrainScope::Successor).await;
         // Keep serving writes until there is a new master.
         cancel_drain(node);
     }
     leave.await;
-    wait(node, deadline, DrainScope::All).await;
+    drain.wait(DrainScope::All).await;
 }
 
 /// Whether this master has replicas, but each awaits its DNS record or its search indexes.
 fn has_no_usable_successor(node: &Node) -> bool {
     let map = node.cluster.slot_map.load();
-    let replicas = awaited_replicas(node);
-    let host =
-        |replica: &Replica| Some(&map.topology().nodes.get(&replica.peer.member?.node)?.host);
+    let replicas = connected_replicas(node);
+    let host = |replica: &Replica| Some(&map.topology().nodes.get(&member_id(replica)?)?.host);
     !replicas.is_empty()
         && replicas.iter().all(|replica| {
             replica.is_indexing()
@@ -61,24 +72,10 @@ fn has_no_usable_successor(node: &Node) -> bool {
         })
 }
 
-/// Resumes the writes that [`drain_for_shutdown`] paused.
+/// Resumes the commands that the shutdown has paused.
 pub fn cancel_drain(node: &Node) {
-    if node.process.shutdown.set_catch_up(None).is_some() {
-        node.pause.release_hold();
-    }
-}
-
-async fn wait(node: &Node, deadline: Millis, scope: DrainScope) {
-    if clock::boot_now() >= deadline || awaited_replicas(node).is_empty() {
-        return;
-    }
-    // The pause begins in the barrier, so no write is still running and none follows `end`.
-    let pause = || {
-        node.pause.hold(Paused::Writes, UNTIL_RELEASED);
-        request_catch_up(node, deadline)
-    };
-    let end = node.barrier.run(pause).await;
-    wait_for_acks(node, end, deadline, scope).await;
+    node.process.shutdown.set_catch_up(None);
+    node.pause.release_shutdown_hold();
 }
 
 /// Like [`drain_for_shutdown`], while a script keeps the barrier from being raised. There is no
@@ -88,11 +85,11 @@ pub async fn drain_around_script(node: &Node) {
     const REMAINING_PERMILLE: u64 = 200;
     let seconds = node.live.load().settings.shutdown_timeout;
     let deadline = clock::boot_now() + Millis(seconds.saturating_mul(REMAINING_PERMILLE));
-    node.pause.hold(Paused::Writes, UNTIL_RELEASED);
+    node.pause.hold_for_shutdown(Paused::Writes);
     node.wait_for_workers().await;
     // The script's guard keeps any role change from running during this append.
     let end = request_catch_up(node, deadline);
-    wait_for_acks(node, end, deadline, DrainScope::All).await;
+    Drain::new(node, deadline).wait_for_acks(end, DrainScope::All).await;
 }
 
 /// Asks the replicas to acknowledge the end of the log, and returns it.
@@ -106,24 +103,89 @@ fn request_catch_up(node: &Node, deadline: Millis) -> ReplOffset {
     end
 }
 
-async fn wait_for_acks(node: &Node, end: ReplOffset, deadline: Millis, scope: DrainScope) {
-    let replication = &node.replication;
-    if is_caught_up(node, end, scope) {
-        return;
+impl<'n> Drain<'n> {
+    fn new(node: &'n Node, deadline: Millis) -> Self {
+        Drain { node, deadline, links: connected_replicas(node) }
     }
-    tracing::info!("Waiting for replicas before shutting down.");
-    loop {
-        let mut acked = std::pin::pin!(replication.replicas.ack_notify().notified());
-        acked.as_mut().enable();
-        if is_caught_up(node, end, scope) || clock::boot_now() >= deadline {
+
+    async fn wait(&mut self, scope: DrainScope) {
+        let Drain { node, deadline, .. } = *self;
+        self.update_links();
+        let has_replicas = !self.links.is_empty() || !in_sync_replicas(node).is_empty();
+        if clock::boot_now() >= deadline || !has_replicas {
             return;
         }
-        let _result = tokio::time::timeout(TICK, acked).await;
+        // The pause begins in the barrier, so no write is still running and none follows `end`.
+        let pause = || {
+            node.pause.hold_for_shutdown(Paused::Writes);
+            request_catch_up(node, deadline)
+        };
+        let end = node.barrier.run(pause).await;
+        self.wait_for_acks(end, scope).await;
+    }
+
+    async fn wait_for_acks(&mut self, end: ReplOffset, scope: DrainScope) {
+        if self.is_caught_up(end, scope) {
+            return;
+        }
+        tracing::info!("Waiting for replicas before shutting down.");
+        let acks = self.node.replication.replicas.ack_notify();
+        loop {
+            let mut acked = std::pin::pin!(acks.notified());
+            acked.as_mut().enable();
+            if self.is_caught_up(end, scope) || clock::boot_now() >= self.deadline {
+                return;
+            }
+            let _result = tokio::time::timeout(TICK, acked).await;
+        }
+    }
+
+    fn update_links(&mut self) {
+        let connected = connected_replicas(self.node);
+        let is_master = !self.node.replication.is_following();
+        let has_link = |id| connected.iter().any(|link| member_id(link) == Some(id));
+        self.links.retain(|link| {
+            is_master && was_closed_here(link) && member_id(link).is_some_and(|id| !has_link(id))
+        });
+        self.links.extend(connected);
+    }
+
+    fn is_caught_up(&mut self, end: ReplOffset, scope: DrainScope) -> bool {
+        self.update_links();
+        // Nothing more can reach a closed link, and only client writes are worth a new one.
+        let last_write = self.node.replication.last_write_offset().min(end);
+        let has_data =
+            |link: &Replica| link.acked() >= if was_closed_here(link) { last_write } else { end };
+        if scope == DrainScope::All && !self.links.iter().all(|link| has_data(link)) {
+            return false;
+        }
+        let in_sync = in_sync_replicas(self.node);
+        let mut expects_successor = false;
+        for link in &self.links {
+            let Some(id) = member_id(link) else { continue };
+            if has_data(link) && in_sync.contains(&id) {
+                return true;
+            }
+            // It joins the in-sync set when it has caught up.
+            expects_successor |= !was_closed_here(link) || !has_data(link);
+        }
+        // A member without a link could be promoted as it is. It reconnects or leaves the set.
+        let (replicated, _) = self.node.in_sync.status(last_write);
+        !expects_successor && (in_sync.is_empty() || replicated >= last_write)
     }
 }
 
-/// The replicas to wait for. Empty on a replica, whose master has all its data.
-fn awaited_replicas(node: &Node) -> Vec<std::sync::Arc<Replica>> {
+/// Whether this node has ended the link for a role change.
+fn was_closed_here(link: &Replica) -> bool {
+    link.must_disconnect.load(Ordering::Acquire)
+}
+
+fn member_id(link: &Replica) -> Option<NodeId> {
+    link.peer.member.map(|member| member.node)
+}
+
+/// The replicas that follow the log. Empty on a replica, whose master has all its data.
+fn connected_replicas(node: &Node) -> Vec<Arc<Replica>> {
     if node.replication.is_following() {
         return Vec::new();
     }
@@ -132,29 +194,18 @@ fn awaited_replicas(node: &Node) -> Vec<std::sync::Arc<Replica>> {
     replicas
 }
 
-fn is_caught_up(node: &Node, end: ReplOffset, scope: DrainScope) -> bool {
-    let replicas = awaited_replicas(node);
-    match scope {
-        DrainScope::All => replicas.iter().all(|replica| replica.acked() >= end),
-        DrainScope::Successor => {
-            let map = node.cluster.slot_map.load();
-            let identity = *node.replication.identity.lock();
-            let shard = identity.and_then(|identity| map.topology().shard_of(identity.node));
-            let is_promotable = |replica: &Replica| {
-                let members = shard.map(|shard| &shard.in_sync.members);
-                replica.peer.member.is_some_and(|member| {
-                    members.is_some_and(|set| set.iter().any(|it| it.node == member.node))
-                })
-            };
-            let has_acked = |replica: &&std::sync::Arc<Replica>| replica.acked() >= end;
-            replicas.is_empty() || replicas.iter().filter(has_acked).any(|it| is_promotable(it))
-        }
-    }
+/// The replicas that the sentinels may promote. Empty unless this node is the master of a shard.
+fn in_sync_replicas(node: &Node) -> Vec<NodeId> {
+    let identity = *node.replication.identity.lock();
+    let Some(me) = identity.filter(|_| !node.replication.is_following()) else { return Vec::new() };
+    let map = node.cluster.slot_map.load();
+    let Some(shard) = map.topology().shard_of(me.node) else { return Vec::new() };
+    shard.in_sync.members.iter().map(|member| member.node).filter(|&id| id != me.node).collect()
 }
 
 /// Logs how far each replica lags at shutdown.
 pub fn report_lag(node: &Node) {
-    let replicas = awaited_replicas(node);
+    let replicas = connected_replicas(node);
     // Later log entries are not client writes.
     let end = node
         .process

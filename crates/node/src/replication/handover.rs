@@ -8,12 +8,11 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use slotward_commands::{Arg, Arity, CmdError, Command, Flags, Group, Run, parse_integer};
-use slotward_node_base::services::pause::Paused;
+use slotward_node_base::services::pause::{Paused, UNTIL_RELEASED};
 
 use crate::execution::call::{CommandResult, Handler, NodeCall, NodeCommand};
 use crate::execution::replicaof::{become_master, replicate_from};
 use crate::node::Node;
-use crate::replication::UNTIL_RELEASED;
 use crate::state::handover::Attempt;
 use crate::state::replicas::{Replica, ReplicaState};
 

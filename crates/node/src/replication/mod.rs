@@ -28,7 +28,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use slotward_node_base::platform::random::random_id;
-use slotward_node_base::services::pause::UNTIL_RELEASED;
 use slotward_replication::{Identities, Member};
 use slotward_types::{Epoch, ReplOffset};
 

@@ -131,6 +131,7 @@ impl World {
                 let event = Event::Node(NodeEvent::MasterProbed { epoch, reached });
                 self.schedule_local(delay, proc, event);
             }
+            NodeEffect::Resume => unreachable!("no shutdown is aborted in this world"),
             NodeEffect::Stop => {
                 self.trace_line(|world| format!("{} may stop", world.name(proc)));
                 self.ready_to_exit.insert(proc);

@@ -19,6 +19,15 @@ pub(super) struct GracefulStop {
     pub(super) last_request: Option<(StopPrecondition, Millis)>,
 }
 
+/// Whether the data plane has been told to stop.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum RunState {
+    Running,
+    Stopped,
+    /// The shutdown was aborted. No lease is announced yet, because the stop may still drop it.
+    Resuming,
+}
+
 /// The step that must complete before the node can stop.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum StopPrecondition {
@@ -34,7 +43,7 @@ impl NodeMachine {
     /// Drives a graceful shutdown: a master with a successor hands over, and a replica leaves the
     /// in-sync set. The process may exit after that, or on timeout.
     pub(super) fn stop(&mut self, now: Millis, effects: &mut Vec<NodeEffect>) {
-        let Some(stopping) = self.stopping.filter(|_| !self.stopped) else { return };
+        let (Some(stopping), RunState::Running) = (self.stopping, self.run_state) else { return };
         let retry_interval = Millis(self.timing.heartbeat.0 * 5);
         let precondition = self.stop_precondition(now, stopping);
         let is_recent = |(what, at)| what == precondition && now.since(at) < retry_interval;
@@ -43,7 +52,7 @@ impl NodeMachine {
                 // Stop announcing leases. The data plane gives up its current lease as part of
                 // stopping.
                 self.announced_lease = None;
-                self.stopped = true;
+                self.run_state = RunState::Stopped;
                 effects.push(NodeEffect::Stop);
                 return;
             }
@@ -60,6 +69,15 @@ impl NodeMachine {
         };
         self.stopping = Some(GracefulStop { last_request: Some((precondition, now)), ..stopping });
         effects.push(effect);
+    }
+
+    /// Aborts the shutdown at any step. It can still fail at the last one, the final snapshot.
+    pub(super) fn cancel_stop(&mut self, effects: &mut Vec<NodeEffect>) {
+        self.stopping = None;
+        if self.run_state == RunState::Stopped {
+            self.run_state = RunState::Resuming;
+            effects.push(NodeEffect::Resume);
+        }
     }
 
     fn stop_precondition(&self, now: Millis, stopping: GracefulStop) -> StopPrecondition {

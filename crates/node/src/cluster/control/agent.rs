@@ -568,7 +568,7 @@ impl Agent {
                 tracing::info!(%epoch, "accepting writes");
                 self.data_plane.set_lease(Some((epoch, until)));
             }
-            NodeEffect::Lease { epoch, until } => self.data_plane.set_lease(Some((epoch, until))),
+            NodeEffect::Lease { epoch, until } => self.data_plane.renew_lease(epoch, until),
             NodeEffect::RefuseWrites => {
                 tracing::info!("refusing writes");
                 self.data_plane.set_lease(None);
@@ -578,6 +578,7 @@ impl Agent {
             NodeEffect::PingReplicas(ping) => self.node.replication.ping_replicas(&ping),
             NodeEffect::ReplyToMaster(ack) => self.node.replication.send_lease_ack(&ack),
             NodeEffect::ProbeMaster { epoch, host, port } => self.probe(epoch, host, port),
+            NodeEffect::Resume => self.order(Order::Resume),
             NodeEffect::Stop => {
                 match self.machine.role() {
                     NodeRole::Master | NodeRole::Halted => {

@@ -48,6 +48,8 @@ pub(super) enum Order {
     /// Prepares to exit. Notifies the senders once execution has stopped and all replies are
     /// written.
     Stop(Vec<oneshot::Sender<()>>),
+    /// Undoes [`Order::Stop`]. The next lease ends its pause.
+    Resume,
     /// Applies new cluster-wide state.
     ApplySharedState(SharedStateKind, SharedState),
     /// Writes the keys of a shard that no longer exists to a rollback file.
@@ -96,6 +98,18 @@ impl DataPlaneControl {
                     self.node.end_handover(None);
                 }
             }
+        }
+    }
+
+    /// Extends the lease. That ends no pause, which `DEBUG RELOAD` may hold for longer.
+    pub(super) fn renew_lease(&self, epoch: Epoch, until: Millis) {
+        let role = &self.node.role;
+        let role_word = role.load();
+        if role_word.is_master() && role_word.epoch() == epoch && role.holds_lease(role_word) {
+            self.lease.set(Some((epoch, until)));
+            role.set_lease(until);
+        } else {
+            self.set_lease(Some((epoch, until)));
         }
     }
 
@@ -211,6 +225,13 @@ impl DataPlaneControl {
                 for done in done {
                     let _result = done.send(());
                 }
+            }
+            Order::Resume => {
+                let role_word = node.role.load();
+                if role_word.is_master() && role_word.epoch() > Epoch(0) {
+                    node.cluster.moves.notify(MoveEvent::BecameMaster(role_word.epoch()));
+                }
+                return Some(NodeEvent::Resumed);
             }
         }
         None

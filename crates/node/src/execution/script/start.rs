@@ -141,7 +141,9 @@ impl ExecutionContext<'_> {
         if !matches!(command.info.exec, Exec::Script(it) if it.source == ScriptSource::Function) {
             return Ok(());
         }
-        let request = Request { flags: effective_flags(command.flags, None), ..*command };
+        // As in Redis, a stale replica answers: only a function's own flags can forbid stale data.
+        let flags = effective_flags(command.flags, None).union(Flags::STALE);
+        let request = Request { flags, ..*command };
         if in_transaction {
             return self.admit(Origin::QueuedScript, &request).map(drop);
         }
