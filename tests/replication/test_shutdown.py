@@ -17,8 +17,8 @@ from support.shards import pair
 def start_group(folder):
     groups = []
 
-    def start(*options, nodes=2, sentinel_options=()):
-        groups.append(PlainGroup(folder, nodes, options, sentinel_options, sentinel_count=1))
+    def start(*options, nodes=2):
+        groups.append(PlainGroup(folder, nodes, options, sentinel_count=1))
         return groups[-1].start()
 
     yield start
@@ -47,7 +47,7 @@ def count_until(port, is_done):
 
 
 def test_a_master_waits_for_a_replica_that_stalls_in_the_handover(start_group):
-    group = start_group("--save", "", "--shutdown-timeout", 60, sentinel_options=["--down-after-ms", 5000])
+    group = start_group("--save", "", "--shutdown-timeout", 60)
     master, replica = pair(group)
     with contextlib.ExitStack() as stall:
         # The master finds its replica caught up, and serves on until the sentinel asks for its consent.
