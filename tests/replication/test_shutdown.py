@@ -61,7 +61,8 @@ def test_a_master_waits_for_a_replica_that_stalls_in_the_handover(start_group):
             # More than the sockets between them hold.
             master.call("SET", "large", "x" * 8_000_000)
             count = master.call("INCR", "counter")
-        eventually(lambda: master.log.count("becoming master") > promotions or not master.alive(), "the handover to fail")
+        eventually(lambda: master.log.count("becoming master") > promotions or not master.alive(),
+                   "the handover to fail")
     assert master.process.wait(harness.DEADLINE_S) == 0
     assert "1 of 1 replicas are in sync when shutting down" in master.log
     eventually(lambda: replica.info("replication")["role"] == "master", "a new master")
