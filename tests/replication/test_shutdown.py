@@ -83,6 +83,18 @@ def test_a_node_serves_again_after_its_final_snapshot_has_failed(start_group, no
     assert master.stop() == 0
 
 
+def test_a_shutdown_can_be_aborted_during_its_final_snapshot(start_group):
+    group = start_group("--save", "3600 1", "--enable-debug-command", "yes", nodes=1)
+    master = group.wait_settled()
+    master.call("DEBUG", "POPULATE", 1000)
+    master.call("CONFIG", "SET", "rdb-key-save-delay", 100_000)
+    with contextlib.closing(Connection(master.port)) as operator:
+        master.signal(signal.SIGTERM)
+        eventually(lambda: "Saving the final RDB snapshot" in master.log, "the snapshot to begin")
+        assert operator.call("SHUTDOWN", "ABORT") == b"OK"
+        assert operator.call("INCR", "counter") == 1
+
+
 @pytest.mark.parametrize("command", [["SHUTDOWN", "SAVE", "NOW"], ["DEBUG", "RELOAD"]], ids=" ".join)
 def test_a_renewed_lease_admits_no_write_that_the_snapshot_would_miss(start_group, start_node, command):
     group = start_group("--save", "", "--enable-debug-command", "yes")

@@ -49,8 +49,11 @@ pub(crate) async fn wait_for_shutdown(node: &Arc<Node>, signals: &mut Signals) -
             may_exit = prepare_exit(node, signals) => may_exit.then_some(Exit::Complete),
             () = interrupt_scripts(node) => exit_around_script(node, is_signal).await,
         };
-        if let Some(exit) = exit {
-            return exit;
+        // `SHUTDOWN ABORT` has replied that the node stays, so it counts until the last moment.
+        match exit {
+            Some(exit) if shutdown.commit() => return exit,
+            Some(_) => tracing::warn!("Shutdown manually aborted."),
+            None => {}
         }
         replication::cancel_drain(node);
         control::cancel_stop(node);
@@ -83,11 +86,21 @@ async fn prepare_exit(node: &Arc<Node>, signals: &mut Signals) -> bool {
     }
     replication::report_lag(node);
     let may_exit = aof::may_shut_down(node, shutdown.options())
-        && saves::save_on_shutdown(node, shutdown.options()).await;
+        && tokio::select! {
+            is_saved = saves::save_on_shutdown(node, shutdown.options()) => is_saved,
+            never = stop_save_when_aborted(node) => never,
+        };
     if !may_exit {
         fail(node);
     }
     may_exit
+}
+
+/// Cancels the final snapshot after `SHUTDOWN ABORT`, because clients wait for it. Never returns.
+async fn stop_save_when_aborted(node: &Node) -> bool {
+    node.process.shutdown.cancelled().await;
+    node.persistence.saves.stop();
+    std::future::pending().await
 }
 
 fn fail(node: &Node) {

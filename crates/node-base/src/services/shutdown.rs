@@ -117,6 +117,17 @@ impl Shutdown {
         cancelled
     }
 
+    /// Makes it too late to cancel the request. Returns false if it has been cancelled.
+    pub fn commit(&self) -> bool {
+        self.0.send_if_modified(|stage| {
+            let is_requested = *stage >= Stage::Requested;
+            if is_requested {
+                *stage = Stage::Immediate.max(*stage);
+            }
+            is_requested
+        })
+    }
+
     /// Waits until shutdown is requested.
     pub async fn requested(&self) {
         self.wait_for_stage(|stage| stage >= Stage::Requested).await;

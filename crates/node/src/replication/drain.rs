@@ -23,7 +23,7 @@ const HANDOVER_PERMILLE: u64 = 200;
 /// The replicas that must catch up.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum DrainScope {
-    /// Every replica. In a managed shard, one of them must also be promotable.
+    /// Every connected replica and, in a managed shard, a promotable one.
     All,
     /// One promotable replica. The other replicas catch up from it after the failover.
     Successor,
@@ -156,7 +156,8 @@ impl<'n> Drain<'n> {
         let last_write = self.node.replication.last_write_offset().min(end);
         let has_data =
             |link: &Replica| link.acked() >= if was_closed_here(link) { last_write } else { end };
-        if scope == DrainScope::All && !self.links.iter().all(|link| has_data(link)) {
+        let mut open_links = self.links.iter().filter(|link| !was_closed_here(link));
+        if scope == DrainScope::All && !open_links.all(|link| has_data(link)) {
             return false;
         }
         let in_sync = in_sync_replicas(self.node);
