@@ -37,12 +37,11 @@ def stalled(process):
 
 
 def count_until(port, is_done):
-    """Increments a counter until that is true or the connection ends. Returns the last acknowledged value."""
+    """Increments a counter until that is true or the connection ends. Returns the acknowledged increments."""
     count = 0
     with contextlib.closing(Connection(port)) as writer, contextlib.suppress(ConnectionError):
         while not is_done():
-            reply = writer.call("INCR", "counter")
-            count = reply if isinstance(reply, int) else count
+            count += isinstance(writer.call("INCR", "counter"), int)
     return count
 
 
@@ -91,7 +90,7 @@ def test_a_shutdown_can_be_aborted_during_its_final_snapshot(start_group):
     with contextlib.closing(Connection(master.port)) as operator:
         master.signal(signal.SIGTERM)
         eventually(lambda: "Saving the final RDB snapshot" in master.log, "the snapshot to begin")
-        assert operator.call("SHUTDOWN", "ABORT") == b"OK"
+        assert bytes(operator.call("SHUTDOWN", "ABORT")) == b"OK"
         assert operator.call("INCR", "counter") == 1
 
 
