@@ -105,9 +105,12 @@ def test_a_renewed_lease_admits_no_write_that_the_snapshot_would_miss(start_grou
         ended = threading.Event()
         writer = pool.submit(count_until, master.port, ended.is_set)
         eventually(lambda: master.call("GET", "counter"), "a first write")
-        with contextlib.suppress(ConnectionError):
-            operator.call(*command)
-        ended.set()
+        try:
+            with contextlib.suppress(ConnectionError):
+                assert bytes(operator.call(*command)) == b"OK"
+        finally:
+            ended.set()
+    assert "it has changed since the snapshot" not in master.log
     if command[0] == "SHUTDOWN":
         assert master.process.wait(harness.DEADLINE_S) == 0
         group.kill()
