@@ -240,10 +240,13 @@ def test_clients_are_not_refused_in_a_handover_that_has_waited_for_a_script(clus
     old, new = cluster.owner, replica_of(cluster, cluster.owner)
     other_key = next(key for key in map(str, itertools.count()) if cluster.master_of(key) is old)
     # A change to a large value cannot be undone, so the handover must let the script end.
-    script = """redis.call('APPEND', KEYS[1], 'x')
-                local info
-                repeat info = redis.call('INFO', 'clients') until string.find(info, 'blocked_clients:[1-9]')
-                repeat info = redis.call('INFO', 'clients') until string.find(info, 'blocked_clients:0')"""
+    # The script outlasts the master's lease. It returns 1 if the reader is still paused by then.
+    script = """local function field(name) return tonumber(string.match(redis.call('INFO'), name .. ':(%d+)')) end
+                redis.call('APPEND', KEYS[1], 'x')
+                repeat until field('blocked_clients') > 0
+                local deadline = field('server_time_usec') + 1500000
+                repeat until field('blocked_clients') == 0 or field('server_time_usec') > deadline
+                return field('blocked_clients')"""
     old.call("SET", "b", "x" * 100_000)
     holder, client = Connection(old.port), Connection(old.port)
     holder.send_all([["EVAL", script, 1, "b"]])
@@ -255,9 +258,9 @@ def test_clients_are_not_refused_in_a_handover_that_has_waited_for_a_script(clus
 
     with concurrent.futures.ThreadPoolExecutor() as pool:
         first_error = pool.submit(read_until_refused)
-        # The script ends when the reader's pause has.
         hand_over(cluster, new)
         assert fails(first_error.result(), "MOVED")
+    assert holder.read() == 1
 
 
 def test_a_handover_does_not_wait_for_a_transaction_that_it_has_paused(cluster):

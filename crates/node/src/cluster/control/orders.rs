@@ -300,13 +300,15 @@ impl DataPlaneControl {
         if is_master {
             node.cluster.maintenance.begin_handover(&node.pubsub, &node.maintenance_context());
         }
-        let hold = |limit| node.pause.hold(Paused::Everything, clock::boot_now() + limit);
+        // A master's lease is no longer renewed, so an earlier end would only refuse its clients.
+        let limit = if is_master { HANDOVER_PAUSE_MAX } else { PAUSE_MAX };
+        let hold = || node.pause.hold(Paused::Everything, clock::boot_now() + limit);
         // Commands waiting on a paused slot must not execute when its move is abandoned.
-        hold(PAUSE_MAX);
+        hold();
         node.cluster.moves.step_down().await;
         // The pause starts again here. A slow script may have used it up, and clients would then be
         // refused between the end of the lease and the news of the successor.
-        node.barrier.run(|| hold(if is_master { HANDOVER_PAUSE_MAX } else { PAUSE_MAX })).await;
+        node.barrier.run(hold).await;
         // Replies still pending after this are dropped with the lease.
         node.role.set_draining(true);
         node.flush_replies().await;
