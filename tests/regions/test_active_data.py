@@ -184,6 +184,45 @@ def test_watches_and_client_caches_notice_a_hidden_expiry(regions):
     assert late.pipeline(transaction)[-1] == [b"done"]
 
 
+def test_a_region_reports_an_expiry_that_another_has_deleted_first(regions):
+    east, west = clients(regions)
+    east.pipeline([("DEBUG", "SET-ACTIVE-EXPIRE", 0), ("SET", "timer:key", 1), ("HSET", "timer:field", "a", 1, "b", 1),
+                   ("HSET", "timer:last", "a", 1), ("SET", "timer:cancelled", 1, "EXAT", SOON)])
+    settle(*regions)
+    listener = Client(east.node)
+    listener.check("PSUBSCRIBE", "__keyspace@0__:timer:*")
+    east.pipeline([("MULTI",), ("PEXPIRE", "timer:key", 200), ("HPEXPIRE", "timer:field", 200, "FIELDS", 1, "a"),
+                   ("HPEXPIRE", "timer:last", 200, "FIELDS", 1, "a"),
+                   ("CONFIG", "SET", "notify-keyspace-events", "KA"), ("EXEC",)])
+    west.check("DEL", "timer:cancelled")
+    try:
+        events = sorted(b" ".join(listener.read()[2:]).split(b":")[-1] for _ in range(5))
+    finally:
+        east.pipeline([("DEBUG", "SET-ACTIVE-EXPIRE", 1), ("CONFIG", "SET", "notify-keyspace-events", "")])
+    assert events == [b"cancelled del", b"field hexpired", b"key expired", b"last del", b"last hexpired"]
+    settle(*regions)
+    assert east.pipeline([("HKEYS", "timer:field"), ("DEL", "timer:field")]) == [[b"b"], 1]
+
+
+def test_deleting_counters_does_not_log_those_deleted_earlier(regions):
+    east, west = clients(regions)
+
+    def logged_bytes():
+        return east.node.info("replication")["master_repl_offset"]
+
+    costs = []
+    with disconnected(*regions):
+        for period in range(30):
+            east.pipeline([("HINCRBY", "views", f"{period}:{page}", 1) for page in range(50)])
+            before = logged_bytes()
+            east.check("DEL", "views")
+            costs.append(logged_bytes() - before)
+        west.check("HINCRBY", "views", "0:0", 5)
+    assert min(costs[-5:]) < 2 * min(costs[:5])
+    settle(*regions)
+    assert east.pipeline([("HGETALL", "views"), ("DEL", "views")]) == [[b"0:0", b"5"], 1]
+
+
 def test_clients_and_indexes_see_merged_writes(regions):
     east, west = clients(regions)
     blocked = Client(west.node)

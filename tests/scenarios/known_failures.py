@@ -20,9 +20,9 @@ class KnownFailure(NamedTuple):
 
 KNOWN_FAILURES = [
     KnownFailure(
-        "An active region reports only some of its expired keys",
-        "sessions/standby/none/noeviction",
-        {"active": r"timers have not fired"}),
+        "An active region reports no expired keys while another is unreachable",
+        "sessions/standby/region-lost/noeviction",
+        {"active region-lost": r"timers have not fired"}),
     KnownFailure(
         "A restart from a snapshot deletes newer data in all active regions",
         "sessions/active/restart/noeviction",
@@ -36,7 +36,7 @@ KNOWN_FAILURES = [
         "queue/active/link-down/noeviction,large-values",
         {"active queue": r"not found the data"}),
     KnownFailure(
-        "A change of one bit sends and logs the whole bitmap, and each flush of counters logs all earlier tombstones",
+        "A change of one bit sends and logs the whole bitmap",
         "analytics/standby/none/noeviction",
         {"active analytics": r"^amplification|^steady state|^progress|^memory"}),
     KnownFailure(

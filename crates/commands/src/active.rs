@@ -1,12 +1,14 @@
 //! Connects the keyspace to active-active replication: values as elements, and edits as commands.
 
 mod edit;
+mod expiry;
 mod list;
 mod store;
 mod stream;
 
 use slotward_keyspace::ValueRef;
 
+pub use self::expiry::ExpiredData;
 pub use self::store::KeyspaceStore;
 use crate::CmdError;
 

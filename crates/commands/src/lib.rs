@@ -63,7 +63,7 @@ mod vector;
 mod zset;
 
 pub use access_scope::{AccessScope, Channels, Databases};
-pub use active::{KeyspaceStore, Merge, unmergeable_error};
+pub use active::{ExpiredData, KeyspaceStore, Merge, unmergeable_error};
 pub use arg::{Arg, ArgKind};
 pub use audit::{AuditAction, AuditClient, AuditLine, AuditRepeats};
 pub use blocking::WaitFor;

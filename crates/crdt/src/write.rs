@@ -282,10 +282,14 @@ impl SlotState {
         clear(Kind::String, &mut head.string);
         clear(Kind::Expiry, &mut head.expiry);
         for (name, mut element) in members {
+            let is_stored = || new.is_some_and(|store| store.value(key, &name).is_some());
+            // An earlier removal has reset this counter. Its record would only get a new version, and
+            // be logged again with each deletion for as long as a region is unreachable.
+            if !element.runs.is_empty() && !element.exists() && !is_stored() {
+                continue;
+            }
             clear(name.kind, &mut element);
-            if !element.runs.is_empty()
-                && new.is_some_and(|store| store.value(key, &name).is_some())
-            {
+            if !element.runs.is_empty() && is_stored() {
                 assign(&mut element);
             }
             out.push(Record::of_member(key, &name, element));

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use anyhow::ensure;
-use slotward_commands::KeyspaceStore;
+use slotward_commands::{ExpiredData, KeyspaceStore};
 use slotward_crdt::{Delta, Edit, Merged, Report, SlotState, Store};
 use slotward_keyspace::DbIndex;
 use slotward_node::Node;
@@ -16,7 +16,7 @@ use slotward_node::persistence::rollback;
 use slotward_node_base::platform::clock;
 use slotward_resp::OwnedArgs;
 use slotward_topology::SlotRanges;
-use slotward_types::Slot;
+use slotward_types::{Slot, UnixMillis};
 use tokio::task::yield_now;
 
 use super::session::{Peer, Session};
@@ -30,6 +30,9 @@ const COMMANDS_PER_SLICE: usize = 32;
 /// What a delta changes.
 struct Plan {
     commands: Vec<(DbIndex, OwnedArgs)>,
+    /// What they remove that had expired before `now`.
+    expired: Vec<ExpiredData>,
+    now: UnixMillis,
     merged: Merged,
     /// By how much the data grows, if there is a `maxmemory`.
     added_bytes: u64,
@@ -44,22 +47,26 @@ impl Plan {
     ) -> anyhow::Result<Option<Plan>> {
         let has_limit = node.live.load().maxmemory > 0;
         let mut commands = Vec::new();
+        let mut expired = Vec::new();
         let mut growth = 0;
+        let now = clock::unix_now();
         let mut emit = |edit: Edit| {
             if has_limit {
                 growth += store.growth(&edit);
             }
+            expired.extend(store.expired_data(&edit, now));
             store.push_edit(&edit, &mut commands);
         };
         let active = &node.regions.active;
-        let now = active.timestamp(clock::unix_now());
-        let merged = active.metadata().merge(delta, store, loss, now, &mut emit)?;
+        let timestamp = active.timestamp(now);
+        let merged = active.metadata().merge(delta, store, loss, timestamp, &mut emit)?;
         let last_db = commands.iter().map(|(db, _)| db.0).max().unwrap_or(0);
         ensure!(
             last_db < node.keyspace.databases(),
             "the other region uses database {last_db}, which this node lacks: raise `databases`"
         );
-        Ok(merged.map(|merged| Plan { commands, merged, added_bytes: growth.max(0) as u64 }))
+        let added_bytes = growth.max(0) as u64;
+        Ok(merged.map(|merged| Plan { commands, expired, now, merged, added_bytes }))
     }
 }
 
@@ -125,7 +132,9 @@ impl Session {
             .and_then(|clock| self.recovery.borrow().loss(slot, &clock, &self.regions));
         let (plan, _memory) =
             held.read(move |node, store| Plan::new(node, store, &delta, loss)).await?;
-        let Some(Plan { commands, merged, added_bytes }) = plan? else { return Ok(false) };
+        let Some(Plan { commands, expired, now, merged, added_bytes }) = plan? else {
+            return Ok(false);
+        };
         if !self.has_room(added_bytes, may_evict) {
             self.stopped.borrow_mut().insert(slot, Instant::now());
             return Ok(false);
@@ -139,6 +148,10 @@ impl Session {
             commands.iter().map(|(db, command)| (*db, command.as_args())).collect();
         // From here on, the merge is completed and logged whatever happens to the lease, like a script
         // that has written. The role cannot change before the slot is released.
+        for slice in expired.chunks(COMMANDS_PER_SLICE) {
+            held.expire(slice, now);
+            held.pause().await;
+        }
         for slice in commands.chunks(COMMANDS_PER_SLICE) {
             applier.run_locked(slice, &mut held.locked);
             held.pause().await;

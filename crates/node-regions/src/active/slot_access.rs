@@ -2,7 +2,7 @@
 //! heartbeats and slot moves go on, and the node does not count as stuck.
 
 use slotward_allocator::TransientScope;
-use slotward_commands::KeyspaceStore;
+use slotward_commands::{ExpiredData, KeyspaceStore};
 use slotward_crdt::SlotState;
 use slotward_keyspace::{Db, DbIndex, ExpiryPolicy, Locked, SlotGuard};
 use slotward_node::Node;
@@ -10,7 +10,7 @@ use slotward_node_base::platform::barrier::{BarrierGuard, LongBarrierGuard};
 use slotward_node_base::platform::clock;
 use slotward_node_base::platform::working_memory::WorkingMemory;
 use slotward_topology::SlotRanges;
-use slotward_types::Slot;
+use slotward_types::{Slot, UnixMillis};
 
 use super::session::Session;
 
@@ -105,6 +105,16 @@ impl<'s> HeldSlot<'s> {
             slotward_tasks::spawn_blocking(move || (run(&node, &mut locked), locked)).await?;
         self.locked = locked;
         Ok(result)
+    }
+
+    /// Removes and reports data that had expired before `now`. The caller logs its deletion.
+    pub(super) fn expire(&mut self, expired: &[ExpiredData], now: UnixMillis) {
+        let node = &self.session.node;
+        let limits = &node.live.load().data.limits;
+        let policy = ExpiryPolicy::Delete;
+        let mut db = Db::new(node.keyspace, &mut self.locked, DbIndex(0), now, policy, limits);
+        expired.iter().for_each(|data| data.expire(&mut db));
+        node.take_expired(&mut db);
     }
 
     /// Ends a slice of a long hold.

@@ -410,8 +410,8 @@ impl Node {
         }
     }
 
-    /// Like [`Node::propagate_expired`], but leaves replication to the caller.
-    pub(crate) fn take_expired(&self, db: &mut Db<'_>) -> Vec<Expiration> {
+    /// Reports and counts the data that `db` has expired. The caller logs its deletion.
+    pub fn take_expired(&self, db: &mut Db<'_>) -> Vec<Expiration> {
         let removed = self.notify_expired(db);
         // Keys that expire during loading are counted separately.
         if !removed.is_empty() && !self.persistence.loading.is_active() {
