@@ -1,6 +1,7 @@
 """The list of events. Each is a function that runs while the application works, and returns once it is over."""
 
 import contextlib
+import ctypes
 import os
 import signal
 import subprocess
@@ -143,15 +144,27 @@ def _stopped(process):
         process.signal(signal.SIGCONT)
 
 
+def _cpu_seconds(process):
+    clock = ctypes.c_int()
+    assert ctypes.CDLL(None).clock_getcpuclockid(process.pid, ctypes.byref(clock)) == 0, "the process has exited"
+    return time.clock_gettime(clock.value)
+
+
 @contextlib.contextmanager
 def _starved(process):
-    """Lets it run for a fiftieth of the time, in pauses too short to count as a failure."""
+    """Gives it a fiftieth of a core, in pauses too short to count as a failure."""
     def starve():
+        granted = _cpu_seconds(process)
         while not done.is_set():
             os.kill(process.pid, signal.SIGSTOP)
             time.sleep(0.098)
             os.kill(process.pid, signal.SIGCONT)
             time.sleep(0.002)
+            # On a busy machine, it may not have run yet. A replica that never runs has failed.
+            deadline = time.monotonic() + 0.02
+            while _cpu_seconds(process) < granted and time.monotonic() < deadline:
+                time.sleep(0.001)
+            granted += 0.002
     done, thread = threading.Event(), threading.Thread(target=starve)
     thread.start()
     try:
