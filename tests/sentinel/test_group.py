@@ -1,6 +1,7 @@
 """A plain master with replicas under sentinels: failover, rejoin, redis-py's Sentinel."""
 
 import contextlib
+import signal
 import time
 
 import pytest
@@ -154,6 +155,28 @@ def test_the_data_plane_survives_the_loss_of_all_sentinels(plain_group):
     for sentinel in plain_group.sentinels:
         sentinel.start()
     assert plain_group.wait_settled() is master
+
+
+def test_a_master_that_restarts_and_is_replaced_disconnects_its_clients(plain_group):
+    master = plain_group.wait_settled()
+    assert master.call("SET", "k", 1)
+    master.wait_replicated(2)
+    # The sentinels would name the master for as long as a failover takes.
+    for sentinel in plain_group.sentinels:
+        sentinel.signal(signal.SIGSTOP)
+    try:
+        master.kill()
+        master.start()
+        reader = resp.Connection(master.port)
+        reader.call("PING")
+    finally:
+        for sentinel in plain_group.sentinels:
+            sentinel.signal(signal.SIGCONT)
+    with contextlib.closing(reader), pytest.raises(ConnectionError):
+        while isinstance(reply := reader.call("GET", "k"), resp.Error):
+            pass
+        pytest.fail(f"the old master has answered {reply}")
+    assert plain_group.wait_settled() is not master
 
 
 def test_a_demoted_master_disconnects_its_clients(plain_group):

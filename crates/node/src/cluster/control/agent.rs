@@ -170,6 +170,9 @@ pub(super) async fn run(params: AgentParams) {
     } = params;
     let me = file.member();
     let data_plane = DataPlaneControl::new(Arc::clone(&node), me);
+    if let Some(topology) = &config.last_topology {
+        data_plane.note_advertised(topology);
+    }
     let (orders, order_rx) = mpsc::unbounded_channel();
     let (persist_tx, state_rx) = mpsc::unbounded_channel();
     slotward_tasks::spawn_local(orders::run(Rc::clone(&data_plane), order_rx, inbox_tx.clone()));

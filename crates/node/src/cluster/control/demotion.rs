@@ -37,3 +37,13 @@ pub(super) async fn disconnect_clients(node: Arc<Node>) {
         }
     }
 }
+
+/// For a master that has restarted. It has run no command, and as a replica it would answer reads from
+/// outdated files, or from none.
+pub(super) fn disconnect_clients_at_once(node: &Node) {
+    for client in node.clients.all() {
+        if !client.has_any_flag(UNAFFECTED) {
+            client.kill();
+        }
+    }
+}

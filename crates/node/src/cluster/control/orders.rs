@@ -69,6 +69,8 @@ pub(super) struct DataPlaneControl {
     lease: Cell<Option<(Epoch, Millis)>>,
     /// Whether the data belongs to a master rather than being a replica's copy.
     was_master: Cell<bool>,
+    /// Whether the sentinels may have sent clients here since this node last followed a master.
+    was_advertised: Cell<bool>,
     /// The last version queued for each kind of cluster-wide state.
     queued_versions: [Cell<u64>; SharedStateKind::ALL.len()],
 }
@@ -80,6 +82,7 @@ impl DataPlaneControl {
             me,
             lease: Cell::new(None),
             was_master: Cell::new(false),
+            was_advertised: Cell::new(false),
             queued_versions: Default::default(),
         })
     }
@@ -129,9 +132,18 @@ impl DataPlaneControl {
         SharedStateKind::ALL.into_iter().all(is_applied)
     }
 
+    /// Notes whether a topology gives this node's address as a master's. After a restart it still does,
+    /// until a successor is elected.
+    pub(super) fn note_advertised(&self, topology: &Topology) {
+        if topology.shard_of(self.me.node).is_some_and(|shard| shard.master.node == self.me.node) {
+            self.was_advertised.set(true);
+        }
+    }
+
     /// Publishes the slot map. The node serves its slots only once it has become master in the
     /// shard's current epoch.
     pub(super) fn publish(&self, topology: &Arc<Topology>) {
+        self.note_advertised(topology);
         let map = SlotMap::new(Arc::clone(topology), Some(self.me.node));
         let role_word = self.node.role.load();
         let shard_epoch = topology.shard_of(self.me.node).map(|shard| shard.epoch);
@@ -184,6 +196,7 @@ impl DataPlaneControl {
             Order::Detach => {
                 node.cluster.moves.step_down().await;
                 replication.leave_shard(node).await;
+                self.was_advertised.set(false);
                 self.set_role(true, Epoch(0));
                 if node.is_cluster() {
                     // The node serves no slots, so split brain is impossible.
@@ -241,17 +254,22 @@ impl DataPlaneControl {
     async fn follow(&self, order: FollowOrder) -> Option<NodeEvent> {
         let node = &self.node;
         let before = node.role.load();
+        let must_disconnect = self.was_advertised.take() && !node.is_cluster();
+        let has_restarted = before.epoch() == Epoch(0);
+        if must_disconnect && has_restarted {
+            demotion::disconnect_clients_at_once(node);
+        }
         let successor = (order.host.clone(), order.port);
         node.cluster.maintenance.set_successor(successor.clone());
         self.set_role(false, order.epoch);
         node.cluster.moves.step_down().await;
         let end = node.replication.follow_master(node, order).await;
         node.end_handover(Some(successor));
-        if !before.is_master() || before.epoch() == Epoch(0) {
-            return None;
-        }
-        if !node.is_cluster() {
+        if must_disconnect && !has_restarted {
             slotward_tasks::spawn_local(demotion::disconnect_clients(Arc::clone(node)));
+        }
+        if !before.is_master() || has_restarted {
+            return None;
         }
         Some(NodeEvent::HistoryEnded { epoch: before.epoch(), end })
     }
