@@ -175,7 +175,11 @@ def test_watches_and_client_caches_notice_a_hidden_expiry(regions):
     with disconnected(*regions):
         # The TTL must outlast the read below, also on a busy machine.
         early.pipeline([("SET", "lock", 1, "PX", 5000), ("WATCH", "lock")])
-        caching.check("GET", "lock")
+        caching.send_all([("GET", "lock")])
+        # A flush that precedes the reply does not count.
+        while "invalidate" in str(reply := caching.read()):
+            pass
+        assert reply == b"1"
         assert "invalidate" in str(caching.read())
         eventually(lambda: not late.check("EXISTS", "lock"), "the TTL to end")
         late.check("WATCH", "lock")

@@ -268,9 +268,11 @@ def wait_equal(primary, follower):
 def disconnected(*regions):
     for region in regions:
         region.gateway.cut()
-    yield
-    for region in regions:
-        region.gateway.is_cut = False
+    try:
+        yield
+    finally:
+        for region in regions:
+            region.gateway.is_cut = False
 
 
 @contextlib.contextmanager
