@@ -130,7 +130,8 @@ def test_the_destination_of_a_blocked_move_stays_in_memory(start_node):
 
     def is_offloaded():
         client.check("TOUCH", "destination")
-        return client.call("MEMORY", "USAGE", "destination") < 100
+        # Its memory usage would not tell, since that may include a patch.
+        return tier_info(node)["keys"] == 1
     client.check("RPUSH", "destination", value(1))
     eventually(is_offloaded, "offloading")
     mover.send_all([["BLMOVE", "source", "destination", "LEFT", "RIGHT", 0]])
