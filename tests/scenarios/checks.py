@@ -125,11 +125,9 @@ def _measured_periods(run):
 
 def amplification(run, reference):
     log = "Replicas and the AOF" + ", in active regions" * ("active" in run.deployment.features)
+    # Values from the set-up may leave memory for the first time, unless filling has displaced them all.
+    unwritten = 0 if run.scenario.full else run.deployment.maxmemory
     for start, end in _measured_periods(run):
-        # Values may leave memory for the first time. Filling displaces those from the set-up, but not
-        # those that the event has copied to a node.
-        is_displaced = run.scenario.full and start is run.readings["start"]
-        unwritten = 0 if is_displaced else run.deployment.maxmemory
         expected = (reference.log_ratio * (end.request_bytes - start.request_bytes)
                     + end.other_request_bytes - start.other_request_bytes)
         written = {log: max(end.since(start, "master_repl_offset"), default=0),
