@@ -31,6 +31,11 @@ class Analytics(Application):
         for feed in range(self.feed_count):
             client.call("RPUSH", self._feed(feed), *map(self._entry, range(-FEED_BYTES // ENTRY_BYTES, 0)))
 
+    def warm_up(self, client):
+        """Brings each feed into memory once. A tier then writes the values that filling has left there."""
+        for feed in range(self.feed_count):
+            client.call("LSET", self._feed(feed), 0, self._entry(-FEED_BYTES // ENTRY_BYTES))
+
     def _feed(self, feed):
         return self.shape.key(f"feed:{feed}")
 
