@@ -22,7 +22,7 @@ def _parse_arguments():
     parser.add_argument("--seed", type=int, default=1, help="picks the set, and the applications' requests")
     parser.add_argument("--only", nargs="+", default=[], metavar="TRAIT",
                         help="run only the set's scenarios with all these choices")
-    parser.add_argument("--jobs", type=int, default=len(os.sched_getaffinity(0)) * 3 // 2, help="scenarios at a time")
+    parser.add_argument("--jobs", type=int, default=len(os.sched_getaffinity(0)), help="scenarios at a time")
     parser.add_argument("--stretch", type=float, default=1, help="lengthen the phases and events by this factor")
     parser.add_argument("--redis", action="store_true", help="check the invariants on Redis 8.8, where it can run them")
     parser.add_argument("--list", action="store_true", help="print the set, and run nothing")
