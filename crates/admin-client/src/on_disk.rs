@@ -216,12 +216,28 @@ fn check_deadline(deadline: Option<Instant>) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Whether a node saves a snapshot before it commits a slot move.
+///
+/// # Errors
+///
+/// If the node does not reveal its settings.
+pub fn saves_for_each_move(client: &mut Client) -> anyhow::Result<bool> {
+    Ok(persistence(client)? == Persistence::Snapshot
+        && setting(client, "slot-migration-save")? == "yes")
+}
+
+/// A setting's value, which is empty if the node has no such setting.
+fn setting(client: &mut Client, name: &str) -> anyhow::Result<String> {
+    let reply = client.call(&["CONFIG", "GET", name])?;
+    let value = reply.as_array().and_then(|pair| pair.get(1)).and_then(Value::as_str);
+    Ok(value.unwrap_or_default().to_owned())
+}
+
 fn persistence(client: &mut Client) -> anyhow::Result<Persistence> {
     let info = client.text(&["INFO", "persistence"])?;
     if field(&info, "aof_enabled") == Some("1") {
         return Ok(Persistence::Aof);
     }
-    let save = client.call(&["CONFIG", "GET", "save"])?;
-    let points = save.as_array().and_then(|pair| pair.get(1)).and_then(Value::as_str);
-    Ok(if points.is_none_or(str::is_empty) { Persistence::Disabled } else { Persistence::Snapshot })
+    let points = setting(client, "save")?;
+    Ok(if points.is_empty() { Persistence::Disabled } else { Persistence::Snapshot })
 }

@@ -23,7 +23,7 @@ use super::plan::{Step, masters};
 use super::stall::{StallDetector, running_moves};
 use crate::capacity::DoesNotFit;
 
-/// Slots per move: enough for throughput, few enough to show progress.
+/// Slots per move, unless the target saves: enough for throughput, few enough to show progress.
 const SLOTS_PER_BATCH: usize = 500;
 /// Interval between completion checks.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -231,24 +231,43 @@ impl Executor<'_> {
     }
 
     fn move_slots(&self, to: &str, slots: &[u16]) -> anyhow::Result<()> {
-        for batch in slots.chunks(SLOTS_PER_BATCH) {
+        let mut rest = slots;
+        while !rest.is_empty() {
+            // If the target does not answer, the move waits for it and reports that.
+            let len = self.batch_len(to).unwrap_or(SLOTS_PER_BATCH);
+            let batch;
+            (batch, rest) = rest.split_at(len.min(rest.len()));
             self.move_batch(to, batch)?;
-            self.progress.done(&format!(
-                "slots {}-{} are at {to}",
-                batch[0],
-                batch[batch.len() - 1]
-            ));
+            for part in batch.chunks(SLOTS_PER_BATCH) {
+                self.progress.done(&format!(
+                    "slots {}-{} are at {to}",
+                    part[0],
+                    part[part.len() - 1]
+                ));
+            }
         }
         Ok(())
     }
 
+    /// The number of slots for the next move. A target that saves all its data for each move gets as
+    /// many as it has, so that it writes a small multiple of its data in total.
+    fn batch_len(&self, to: &str) -> anyhow::Result<usize> {
+        let lines = self.access.nodes()?;
+        let target = self.find_master(&lines, to)?;
+        if !on_disk::saves_for_each_move(&mut self.access.connect(&target.address)?)? {
+            return Ok(SLOTS_PER_BATCH);
+        }
+        Ok(expand_ranges(&target.slots).len().max(1).next_multiple_of(SLOTS_PER_BATCH))
+    }
+
+    /// The current master of a node's shard.
+    fn find_master<'l>(&self, lines: &'l [NodeLine], node: &str) -> anyhow::Result<&'l NodeLine> {
+        let node = self.find(lines, node)?;
+        Ok(lines.iter().find(|line| node.master.as_ref() == Some(&line.id)).unwrap_or(node))
+    }
+
     fn move_batch(&self, to: &str, slots: &[u16]) -> anyhow::Result<()> {
-        // The current master of the target's shard.
-        let target = |lines: &[NodeLine]| {
-            let node = self.find(lines, to)?;
-            let master = lines.iter().find(|line| node.master.as_ref() == Some(&line.id));
-            anyhow::Ok(master.unwrap_or(node).clone())
-        };
+        let target = |lines: &[NodeLine]| self.find_master(lines, to).cloned();
         let is_done = |lines: &[NodeLine]| {
             let target = target(lines)?;
             Ok(slots.iter().all(|slot| owns_slot(&target, *slot)))
