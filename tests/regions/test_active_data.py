@@ -8,7 +8,7 @@ import time
 import pytest
 
 from support import harness
-from support.active import active_regions, check_equal, settle
+from support.active import active_regions, check_equal, settle, wait_merge_version
 from support.command_table import DEBUG, Client, rows, scripts, split
 from support.harness import eventually
 from support.regions import disconnected
@@ -38,6 +38,7 @@ CONFLICTS = {
     "GT keeps the higher score": ("", "ZADD K GT 9 m", "ZADD K GT 3 m", "ZSCORE K m", b"9"),
     "LT keeps the lower one": ("", "ZADD K LT 3 m", "ZADD K LT 9 m", "ZSCORE K m", b"3"),
     "the longer TTL wins": ("SET K v", f"EXPIREAT K {LATER}", f"EXPIREAT K {SOON}", "EXPIRETIME K", LATER),
+    "but a string keeps its own": ("", f"SET K a EXAT {LATER}", f"SET K b EXAT {SOON}", "EXPIRETIME K", SOON),
     "PERSIST is the longest": (f"SET K v EXAT {SOON}", "PERSIST K", f"EXPIREAT K {LATER}", "TTL K", -1),
     "expired data does not return": ("", "HSET K a 1; PEXPIRE K 1", "SET K live", "GET K", b"live"),
     "nor take later data with it": ("", "HSET K a 1; PEXPIRE K 1", "HSET K b 2", "HKEYS K", [b"b"]),
@@ -68,6 +69,7 @@ CONFLICTS = {
 @pytest.fixture(scope="module")
 def regions(tmp_path_factory):
     with active_regions(tmp_path_factory.mktemp("active"), (0, 0), replicas=1) as pair:
+        wait_merge_version(pair)
         yield pair
 
 
@@ -252,6 +254,17 @@ def test_a_large_key_is_renamed_without_a_record_per_member(regions):
         west.check("HINCRBY", "renamed", 7, 100)
     settle(*regions)
     assert west.pipeline([("HLEN", "renamed"), ("HGET", "renamed", 7), ("DEL", "renamed")]) == [60000, b"117", 1]
+
+
+def test_a_small_change_of_a_large_string_logs_little_in_the_other_region(regions):
+    east, west = clients(regions)
+    east.pipeline([("SETBIT", "bitmap", 8_000_000, 1), ("EXPIREAT", "bitmap", SOON)])
+    settle(*regions)
+    before = west.node.info("replication")["master_repl_offset"]
+    east.pipeline([("SETBIT", "bitmap", offset, 1) for offset in (0, 4_000_000, 16_000_000)])
+    settle(*regions)
+    assert west.node.info("replication")["master_repl_offset"] - before < 200_000
+    assert west.pipeline([("BITCOUNT", "bitmap"), ("EXPIRETIME", "bitmap"), ("DEL", "bitmap")]) == [4, SOON, 1]
 
 
 def test_a_region_rounds_its_own_increments_like_one_server(regions):

@@ -3,7 +3,7 @@
 import shutil
 
 from support import shards
-from support.active import Load, active_regions, check_equal, drive, problems, settle
+from support.active import Load, active_regions, check_equal, drive, problems, settle, wait_merge_version
 from support.command_table import Client
 from support.harness import eventually
 from support.regions import disconnected, two_regions
@@ -63,6 +63,28 @@ def test_lost_data_returns_and_writes_since_are_kept(folder):
         assert totals(east) == {b"111111"} and not east.call("EXISTS", "deleted")
         # Slots that had not changed since the snapshot lost only heartbeats.
         assert east.infos("slots_copied") == [len(KEYS) + 1]
+
+
+def test_a_key_that_has_expired_only_in_an_old_snapshot_keeps_its_newer_data(folder):
+    with active_regions(folder, (0, 0)) as (east, west):
+        wait_merge_version([east, west])
+        node = east.nodes[0]
+        # The TTLs must outlast the snapshot, also on a busy machine.
+        Client(node).pipeline([("HSET", "cart", "book", 1), ("PEXPIRE", "cart", 3000),
+                               ("HSETEX", "fields", "PX", 3000, "FIELDS", 1, "book", 1), ("HSET", "fields", "a", 1),
+                               ("SAVE",)])
+        assert Client(node).pipeline([("HSET", "cart", "lamp", 1), ("EXPIRE", "cart", 3600),
+                                      ("HEXPIRE", "fields", 3600, "FIELDS", 1, "book")]) == [1, 1, [1]]
+        settle(east, west)
+        with disconnected(east, west):
+            node.kill()
+            node.start()
+            drive(east, [("SET", "other", 1)])
+            eventually(lambda: not node.call("HEXISTS", "fields", "book"), "the old TTLs to end")
+            drive(east, [("HSET", "cart", "pen", 1), ("HINCRBY", "fields", "book", 1)])
+        settle(east, west)
+        assert sorted(west.call("HKEYS", "cart")) == [b"book", b"lamp", b"pen"]
+        assert west.call("HGET", "fields", "book") == b"2"
 
 
 def test_unsent_writes_survive_in_every_kind_of_file(folder):

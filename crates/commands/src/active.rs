@@ -5,6 +5,7 @@ mod expiry;
 mod list;
 mod store;
 mod stream;
+mod string;
 
 use slotward_keyspace::ValueRef;
 

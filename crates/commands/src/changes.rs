@@ -4,6 +4,7 @@
 //! reports a member or value that was assigned what it already had, since that outlives a concurrent
 //! removal. Without active regions, a report costs one branch.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 
 use slotward_crdt::{Change, KeyName, Kind, ListChange, Name, Precedence, RegionId};
@@ -32,6 +33,8 @@ pub struct Changes {
     /// See [`Merge::SinceV2`].
     has_v2: bool,
     list: Vec<KeyChange>,
+    /// See [`Changes::was_absent`].
+    absent: BTreeSet<KeyName>,
 }
 
 impl Changes {
@@ -42,9 +45,25 @@ impl Changes {
         self.has_v2 = has_v2;
     }
 
+    /// Reports that a key did not exist before the call, so that a change to it creates it.
+    pub fn was_absent(&mut self, db: DbIndex, key: &[u8]) {
+        self.absent.insert(KeyName { db: db.0, name: key.to_vec() });
+    }
+
     /// Stops tracking, and returns the changes.
     pub fn finish(&mut self) -> Vec<KeyChange> {
-        std::mem::take(self).list
+        let Changes { list, mut absent, .. } = std::mem::take(self);
+        if absent.is_empty() {
+            return list;
+        }
+        let mut all = Vec::new();
+        for it in list {
+            if absent.remove(&it.key) && it.change != Change::DeletedMissing {
+                all.push(KeyChange { slot: it.slot, key: it.key.clone(), change: Change::Created });
+            }
+            all.push(it);
+        }
+        all
     }
 
     /// Whether the call runs in an active region.
@@ -88,6 +107,11 @@ impl Changes {
     #[inline]
     pub(crate) fn deleted(&mut self, key: &Key<'_>) {
         self.report(key, || Change::Deleted);
+    }
+
+    #[inline]
+    pub(crate) fn deleted_missing(&mut self, key: &Key<'_>) {
+        self.report(key, || Change::DeletedMissing);
     }
 
     /// The key has a new value and TTL, whatever it held before.

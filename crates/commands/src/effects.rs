@@ -217,12 +217,12 @@ impl Expiration {
 
     /// The changes to record in an active region.
     pub fn changes(&self) -> Vec<Change> {
-        let Some(kind) = self.element else { return vec![Change::Deleted] };
+        let Some(kind) = self.element else { return vec![Change::Expired] };
         self.command
             .as_args()
             .iter()
             .skip(2)
-            .map(|member| Change::Removed(Name::new(kind, member)))
+            .map(|member| Change::MemberExpired(Name::new(kind, member)))
             .collect()
     }
 

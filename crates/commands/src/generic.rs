@@ -252,6 +252,8 @@ fn del(call: &mut Call<'_>) -> Result<(), CmdError> {
             call.effects.elements.deleted(&key);
             call.notify(EventClass::GENERIC, "del", key.bytes);
             removed += 1;
+        } else {
+            call.effects.elements.deleted_missing(&key);
         }
     }
     call.effects.add_changes(removed);

@@ -5,6 +5,7 @@ use std::ops::{Index, IndexMut};
 use serde::{Deserialize, Serialize};
 use slotward_types::UnixMillis;
 
+use crate::link::CLOCK_SKEW_MS_MAX;
 use crate::plant::{Plant, planted};
 
 /// The maximum number of regions in a group. It is the length of a vector, and part of the formats.
@@ -236,9 +237,27 @@ impl Clock {
         self.resumed.get_or_insert(Resumed { written, floor: self.floor, is_blank: false });
     }
 
+    /// The clock of a slot that was resumed at a time that other regions would refuse, as if that had
+    /// been at `now`. That is safe as long as no write or heartbeat has used the wrong time.
+    pub(crate) fn corrected(&self, now: Timestamp) -> Option<Clock> {
+        let is_ahead = |time: Timestamp| time.millis().0 - now.millis().0 > CLOCK_SKEW_MS_MAX;
+        let mut resumed = self.resumed?;
+        if !is_ahead(self.floor) || planted(Plant::KeepsWrongFloor) {
+            return None;
+        }
+        let floor = Clock { floor: Timestamp(0), ..*self }.next_version(now).time;
+        resumed.floor = resumed.floor.min(floor);
+        (!is_ahead(floor)).then_some(Clock { floor, resumed: Some(resumed), ..*self })
+    }
+
     /// Whether the slot may exchange deltas.
     pub fn is_confirmed(&self) -> bool {
         self.resumed.is_none()
+    }
+
+    /// If the slot is not confirmed: the region's last write that its new master had.
+    pub fn written_before_resume(&self) -> Option<Timestamp> {
+        self.resumed.map(|resumed| resumed.written)
     }
 
     /// Whether the slot has never been compared with another region.

@@ -50,12 +50,18 @@ enum Item<K> {
     Plain(Name, ByteBuf),
     /// The deliveries of a consumer group that is among the elements.
     Cursor(ByteBuf, Cursor),
+    /// Since merge version 3: the key's definite deletions, unless all are.
+    Definite(Vector),
+    /// Since merge version 3: the mark of an expiry time that precedes this item.
+    Mark(Name, Vector),
 }
 
 /// Some or all of a key's elements, with their values.
 #[derive(Default)]
 pub(crate) struct KeyState {
     pub(crate) cleared: Vector,
+    /// See [`Head::definite`].
+    pub(crate) definite: Vector,
     /// In a delta: the number of data elements that the source has, or any number above those here.
     pub(crate) len: usize,
     pub(crate) elements: BTreeMap<Name, Element>,
@@ -71,10 +77,16 @@ pub(crate) struct KeyState {
 impl KeyState {
     pub(crate) fn collect(&mut self, stable: Timestamp) {
         self.cleared.collect(stable);
+        self.definite.collect(stable);
         self.fill.take_if(|fill| fill.version.time <= stable);
         for (name, element) in &mut self.elements {
             element.collect(name.kind, stable);
         }
+    }
+
+    /// The key's head, without the string and the expiry time.
+    pub(crate) fn empty_head(&self) -> Head {
+        Head { cleared: self.cleared, definite: self.definite, fill: self.fill, ..Head::default() }
     }
 
     /// Turns the plain members into elements, so that they can be merged one by one.
@@ -137,7 +149,11 @@ impl Delta {
     fn push_element(&mut self, store: &View<'_>, key: &KeyName, name: Name, mut element: Element) {
         element.fill(name.kind, store.value(key, &name));
         element.removed_at = Timestamp(0);
+        let mark = element.mark.take().map(|mark| Item::Mark(name.clone(), *mark));
         self.push(&Item::Element(name, element));
+        if let Some(mark) = mark {
+            self.push(&mark);
+        }
     }
 
     /// Decodes the keys one at a time.
@@ -153,7 +169,8 @@ impl Delta {
                 (item, rest) = postcard::take_from_bytes(rest)?;
                 match (item, &mut current) {
                     (Item::Key(key, cleared, len), _) if slot_of(&key.name) == self.slot => {
-                        let state = KeyState { cleared, len, ..KeyState::default() };
+                        let state =
+                            KeyState { cleared, definite: cleared, len, ..KeyState::default() };
                         if let Some((key, state)) = current.replace((key, state)) {
                             visit(key, state);
                         }
@@ -164,6 +181,10 @@ impl Delta {
                     }
                     (Item::Cursor(group, cursor), Some((_, state))) => {
                         state.cursors.push((group.into_vec(), cursor))
+                    }
+                    (Item::Definite(definite), Some((_, state))) => state.definite = definite,
+                    (Item::Mark(name, mark), Some((_, state))) if name.kind.is_expiry() => {
+                        state.elements.entry(name).or_default().mark = Some(Box::new(mark));
                     }
                     (Item::Fill(fill), Some((_, state))) => state.fill = Some(fill),
                     (Item::Plain(name, value), Some((_, state)))
@@ -246,6 +267,9 @@ impl SlotState {
         let (head, members) = self.table().key(key);
         let mut members = BTreeMap::from_iter(members);
         delta.push(&Item::Key(key, head.cleared, store.count(key, usize::MAX)));
+        if head.definite != head.cleared {
+            delta.push(&Item::Definite(head.definite));
+        }
         delta.push_element(store, key, Name::EXPIRY, head.expiry);
         delta.push_element(store, key, Name::STRING, head.string);
         if let Some(fill) = head.fill {

@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 
 use crate::delta::KeyState;
-use crate::element::{Element, Precedence};
+use crate::element::{Element, Precedence, Sides};
 use crate::name::{KeyName, Kind, Name, decode_expiry};
 use crate::output::Output;
 use crate::plant::{Plant, planted};
-use crate::record::{Head, Record};
+use crate::record::Record;
 use crate::store::Edit;
 
 pub(crate) struct Draft {
@@ -24,7 +24,7 @@ pub(crate) struct Draft {
 }
 
 impl Draft {
-    fn kind(&self) -> Option<Kind> {
+    pub(crate) fn kind(&self) -> Option<Kind> {
         let existing = self.state.elements.iter().filter(|(_, element)| element.exists());
         let kinds = existing.map(|(name, _)| name.kind).filter(|kind| kind.is_data());
         kinds.chain(self.untouched).max()
@@ -130,6 +130,32 @@ impl Draft {
         self.state.elements.insert(Name::EXPIRY, expiry);
     }
 
+    /// Rule 27: a TTL that was given without seeing a string does not extend the string's own.
+    pub(crate) fn bound_expiry(
+        &mut self,
+        own: &KeyState,
+        other: &KeyState,
+        sides: &Sides,
+        out: &mut Output<'_>,
+    ) {
+        let string = self.state.elements.get(&Name::STRING).and_then(|it| it.assignment.as_ref());
+        // A HyperLogLog has the writes of both sides.
+        let Some(string) = string.filter(|it| it.precedence != Precedence::Union) else { return };
+        let origin = match (sides.own.covers(string.version), sides.other.covers(string.version)) {
+            (true, false) => own,
+            (false, true) => other,
+            _ => return,
+        };
+        let given = origin.elements.get(&Name::EXPIRY).and_then(|it| it.assignment.as_ref());
+        let Some(given) = given.filter(|it| it.version >= string.version) else { return };
+        let expiry = self.state.elements.entry(Name::EXPIRY).or_default();
+        if expiry.value(Kind::Expiry).is_some_and(|at| at > given.value)
+            && !planted(Plant::ExtendsUnseenString)
+        {
+            expiry.assign(out.new_write(), Precedence::Restored, given.value.clone());
+        }
+    }
+
     /// Emits the difference from the stored key, and the new records.
     pub(crate) fn commit(self, out: &mut Output<'_>) {
         let kind = self.kind();
@@ -155,7 +181,7 @@ impl Draft {
         let changes_expiry = expires_at != stored(&Name::EXPIRY).and_then(|at| decode_expiry(&at));
         let mut set = Vec::<(Name, Vec<u8>)>::new();
         let mut removed = Vec::new();
-        let mut head = Head { cleared: state.cleared, fill: state.fill, ..Head::default() };
+        let mut head = state.empty_head();
         for (name, mut element) in state.elements {
             if let Some(fill) = state.fill.filter(|_| name.kind > Kind::String) {
                 element.changed.insert(fill.version);

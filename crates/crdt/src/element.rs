@@ -13,8 +13,8 @@ use crate::clock::{Timestamp, Vector, Version};
 use crate::name::{Kind, NEVER, Name, decode_score};
 use crate::plant::{Plant, planted};
 
-/// Which of two concurrent assignments wins. If their rules differ, the one listed last does.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+/// Which of two concurrent assignments wins. If their rules differ, the greater one does.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Precedence {
     /// The lower score, for `ZADD LT`.
     Lowest,
@@ -24,6 +24,22 @@ pub enum Precedence {
     Latest,
     /// For HyperLogLogs: neither, because they are replaced by their union.
     Union,
+    /// For a value that a merge writes again: any write of a client.
+    Restored,
+}
+
+impl Ord for Precedence {
+    /// The order of the list, which is part of the formats, except that `Restored` is the least.
+    fn cmp(&self, other: &Precedence) -> Ordering {
+        let rank = |precedence: Precedence| (precedence != Precedence::Restored, precedence as u8);
+        rank(*self).cmp(&rank(*other))
+    }
+}
+
+impl PartialOrd for Precedence {
+    fn partial_cmp(&self, other: &Precedence) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -42,7 +58,7 @@ impl Assignment {
             _ if kind.is_expiry() => self.value.cmp(&other.value),
             Precedence::Lowest => score(other).total_cmp(&score(self)),
             Precedence::Highest => score(self).total_cmp(&score(other)),
-            Precedence::Latest | Precedence::Union => Ordering::Equal,
+            Precedence::Latest | Precedence::Union | Precedence::Restored => Ordering::Equal,
         };
         let by_version = self.version.cmp(&other.version);
         self.precedence.cmp(&other.precedence).then(by_value).then(by_version).is_gt()
@@ -133,6 +149,10 @@ pub(crate) struct Element {
     pub(crate) base: Option<Vec<u8>>,
     pub(crate) assignment: Option<Assignment>,
     pub(crate) runs: Vec<Run>,
+    /// On the expiry time of a key or member that was deleted tentatively: the writes that the
+    /// deletion has seen.
+    #[serde(skip)]
+    pub(crate) mark: Option<Box<Vector>>,
 }
 
 /// What two regions knew before a merge.
@@ -141,6 +161,13 @@ pub(crate) struct Sides {
     pub(crate) other: Vector,
     /// Whether the other region had the higher stable timestamp.
     pub(crate) prefers_other: bool,
+}
+
+impl Sides {
+    /// The same, as the other region sees it.
+    pub(crate) fn swapped(&self) -> Sides {
+        Sides { own: self.other, other: self.own, prefers_other: !self.prefers_other }
+    }
 }
 
 impl Element {
@@ -181,6 +208,11 @@ impl Element {
         let assigned = self.assignment.iter().map(|it| (it.version, Term::Assigned(&it.value)));
         let runs = self.runs.iter().filter(|run| run.is_live());
         assigned.chain(runs.map(|run| (run.version(), Term::Added(run.amount()))))
+    }
+
+    /// The writes that the value consists of, besides the base.
+    pub(crate) fn versions(&self) -> impl Iterator<Item = Version> {
+        self.terms().map(|(version, _)| version)
     }
 
     /// The sum of the base and the selected terms.
@@ -239,6 +271,14 @@ impl Element {
         }
         self.changed.insert(version);
         self.removed_at = version.time;
+        self.mark = None;
+    }
+
+    /// Like [`Element::remove`], but a rebase does not repeat it (rule 26).
+    pub(crate) fn remove_tentatively(&mut self, version: Version) {
+        let removed_at = self.removed_at;
+        self.remove(version);
+        self.removed_at = removed_at;
     }
 
     pub(crate) fn assign(&mut self, version: Version, precedence: Precedence, value: Vec<u8>) {
@@ -301,6 +341,9 @@ impl Element {
         self.assignment.take_if(|assignment| assignment.version.time <= stable);
         self.runs.retain(|run| run.last > stable);
         self.changed.collect(stable);
+        if self.changed.is_empty() {
+            self.mark = None;
+        }
         if self.removed_at <= stable {
             self.removed_at = Timestamp(0);
         }
@@ -342,7 +385,8 @@ impl Element {
             (None, new) => (new, None),
         };
         let assignment = winner.cloned();
-        (Element { changed, removed_at: self.removed_at, base, assignment, runs }, loser)
+        let removed_at = self.removed_at;
+        (Element { changed, removed_at, base, assignment, runs, mark: None }, loser)
     }
 
     /// Checks a state from another region.

@@ -10,12 +10,14 @@
 //!
 //! - `name`, `clock` and `element`: how writes are identified, and how one value merges.
 //! - `write`, `delta` and `merge`: the way of a write into another region.
+//! - `deletion` and `tentative`: expiry and eviction.
 //! - `list` and `stream`: what those types need besides elements.
 //! - `note` and `metadata`: its way to replicas and files.
 //! - `link`, `recovery` and `rebase`: subscriptions, and what follows a loss of data.
 
 mod amount;
 mod clock;
+mod deletion;
 mod delta;
 mod draft;
 mod element;
@@ -34,6 +36,7 @@ mod recovery;
 mod store;
 mod stream;
 mod table;
+mod tentative;
 mod write;
 
 pub use clock::{
@@ -42,7 +45,7 @@ pub use clock::{
 pub use delta::Delta;
 pub use element::Precedence;
 pub use link::{Batch, CLOCK_SKEW_MS_MAX, LinkId, Receiver, Sender, Subscription, Visit, may_send};
-pub use merge::Merged;
+pub use merge::{MergeOptions, Merged};
 pub use metadata::{Metadata, SlotState, Snapshot};
 pub use name::{
     EntryId, JSON_OBJECT, KeyName, Kind, Name, PATH_SEPARATOR, decode_expiry, decode_score,

@@ -10,7 +10,7 @@ use crate::Error;
 use crate::clock::{Progress, RegionId, RegionSet, Timestamp, Vector};
 use crate::delta::{Delta, Extent};
 use crate::list::View;
-use crate::merge::Merged;
+use crate::merge::{MergeOptions, Merged};
 use crate::metadata::{Metadata, SlotState};
 use crate::note::{Note, ProgressGroups};
 use crate::plant::{Plant, planted};
@@ -184,7 +184,7 @@ impl Sender {
         let visit_state = |state: &SlotState| self.visit_state(slot, state, store, with_heartbeat);
         let visit = match store {
             // Building a delta may take long, and heartbeats need the mutex.
-            Some(_) => metadata.read(slot, SlotState::clone).as_ref().map(visit_state),
+            Some(_) => metadata.clone_for_delta(slot).as_ref().map(visit_state),
             None => metadata.read(slot, visit_state),
         };
         visit.unwrap_or_else(|| {
@@ -391,15 +391,15 @@ impl Metadata {
         delta: &Delta,
         store: &dyn Store,
         loss: Option<Report>,
-        now: Timestamp,
+        options: MergeOptions,
         emit: &mut dyn FnMut(Edit),
     ) -> Result<Option<Merged>, Error> {
         let Some(state) = self.read(delta.slot, SlotState::clone) else { return Ok(None) };
         let store = &View::new(store, &state);
         match (&delta.extent, loss) {
-            (Extent::Since(since), _) => state.merge(delta, since, store, now, emit),
+            (Extent::Since(since), _) => state.merge(delta, since, store, options, emit),
             (Extent::Copy(progress), Some(loss)) => {
-                state.rebase(delta, progress, &loss, store, now, emit)
+                state.rebase(delta, progress, &loss, store, options, emit)
             }
             (Extent::Copy(_), None) => Ok(None),
         }

@@ -19,6 +19,18 @@ use crate::output::Output;
 use crate::plant::{Plant, planted};
 use crate::record::{Fill, Head, Record};
 use crate::store::Edit;
+use crate::tentative::Deletions;
+
+/// What a merge depends on, besides the delta and the slot.
+#[derive(Debug, Clone, Copy)]
+pub struct MergeOptions {
+    /// The time for the merge's own writes.
+    pub now: Timestamp,
+    /// Whether all regions have merge version 3.
+    pub has_v3: bool,
+    /// The size of the largest key that the caller has time to restore, in elements.
+    pub restored_len_max: usize,
+}
 
 /// The outcome of a merge, besides its edits.
 #[derive(Debug, Default)]
@@ -29,6 +41,13 @@ pub struct Merged {
     pub conflicts: u64,
     /// The expiry times of the keys and members that rule 19 has applied to.
     pub outlived: Vec<(KeyName, Name)>,
+    /// Likewise for rule 25: those that this region has restored.
+    pub restored: Vec<(KeyName, Name)>,
+    /// Those of which it has discarded the remainder.
+    pub discarded: Vec<(KeyName, Name)>,
+    /// Whether a key exceeds [`MergeOptions::restored_len_max`]. The outcome and the edits must then be
+    /// discarded.
+    pub needs_more_time: bool,
 }
 
 /// An expiry time, if the vector has later writes.
@@ -96,8 +115,10 @@ fn merge_elements(
     sides: &Sides,
     out: &mut Output<'_>,
 ) -> KeyState {
-    let mut state = KeyState { cleared: own.cleared, ..KeyState::default() };
+    let mut state =
+        KeyState { cleared: own.cleared, definite: own.definite, ..KeyState::default() };
     state.cleared.merge(&other.cleared);
+    state.definite.merge(&other.definite);
     let absent = Element::default();
     for (name, element) in &own.elements {
         let others = other.elements.get(name).unwrap_or(&absent);
@@ -135,7 +156,7 @@ impl SlotState {
         delta: &Delta,
         since: &Vector,
         store: &View<'_>,
-        now: Timestamp,
+        options: MergeOptions,
         emit: &mut dyn FnMut(Edit),
     ) -> Result<Option<Merged>, Error> {
         let own = &self.clock;
@@ -159,12 +180,15 @@ impl SlotState {
         }
         let stable = clock.progress.stable;
 
-        let mut out = Output::new(delta.slot, store, emit, clock.next_version(now));
+        let mut out =
+            Output::new(delta.slot, store, emit, options, clock.next_version(options.now));
         delta.for_each_key(|key, mut other| {
             other.collect(if planted(Plant::SkipsCommonStable) { delta.stable } else { stable });
             out.begin_key(self.stream_news(store, &key, &mut other, &sides), &mut other);
+            // A write that a tentative deletion has not seen counts, even if it was discarded since.
+            let seen = other.mark(&Name::EXPIRY).unwrap_or(sides.other);
             if !sides.own.includes(&other.cleared)
-                && let Some(vacated) = self.superseded_records(&key, &sides.other)
+                && let Some(vacated) = self.superseded_records(&key, &seen)
             {
                 out.records.extend(vacated);
                 out.adopt(key, other);
@@ -176,9 +200,8 @@ impl SlotState {
         if out.has_written {
             clock.vector.insert(out.version);
         }
-        let mut notes = Note::updates(delta.slot, &clock, out.records);
-        notes.extend(out.notes);
-        Ok(Some(Merged { notes, conflicts: out.conflicts, outlived: out.outlived }))
+        let notes = Note::updates(delta.slot, &clock, std::mem::take(&mut out.records));
+        Ok(Some(out.finish(notes)))
     }
 
     /// If a vector covers all changes to a key: the records that remove those of its members.
@@ -289,7 +312,8 @@ impl SlotState {
         // A new deletion affects every element. Those without a record are stable, so the deletion
         // has seen them, and they need not be read.
         let is_cleared = has_own_expired || !sides.own.includes(&other.cleared);
-        let mut own = KeyState { cleared: head.cleared, ..KeyState::default() };
+        let mut own =
+            KeyState { cleared: head.cleared, definite: head.definite, ..KeyState::default() };
         let has_unseen_fill = head.fill.is_some_and(|fill| !sides.other.covers(fill.version));
         let recorded = is_cleared.then(|| self.recent_names(store, &key, has_unseen_fill));
         for name in other.elements.keys().cloned().chain(recorded.into_iter().flatten()) {
@@ -301,13 +325,18 @@ impl SlotState {
 
         if has_own_expired {
             own.cleared.insert(out.new_write());
+            if !out.options.has_v3 {
+                own.definite.insert(out.version);
+            }
             own.remove_all(out.version);
         }
 
         remove_outlived_members(&key, &mut other, &sides.other, &own.elements, out);
         remove_outlived_members(&key, &mut own, &sides.own, &other.elements, out);
 
+        let deletions = Deletions::find(&key, &mut own, &other, sides, load, out);
         let mut state = merge_elements(&own, &other, sides, out);
+        deletions.discard(&key, &mut state, out);
         state.fill = head.fill.filter(|_| !is_cleared);
 
         let is_data = |(name, element): &(&Name, &Element)| name.kind.is_data() && element.exists();
@@ -349,6 +378,10 @@ impl SlotState {
             let own = own.expiry().filter(|_| untouched.is_some() || draft.has_data_of(&own));
             own.max(other.expiry().filter(|_| draft.has_data_of(&other)))
         });
+        if out.options.has_v3 {
+            draft.bound_expiry(&own, &other, sides, out);
+        }
+        deletions.keep_marks(&mut draft);
         draft.commit(out);
     }
 }

@@ -28,11 +28,14 @@ pub struct SlotState {
     /// Shared with snapshots, and copied if it changes before they have written it.
     table: Option<Arc<Table>>,
     pub(crate) lists: Lists,
+    /// No other region has this one's later writes. It is not logged, so it covers all writes that
+    /// come from a log.
+    pub(crate) sent_at: Timestamp,
 }
 
 impl SlotState {
     fn new(clock: Clock) -> SlotState {
-        SlotState { clock, table: None, lists: Lists::default() }
+        SlotState { clock, table: None, lists: Lists::default(), sent_at: clock.vector.latest() }
     }
 
     pub(crate) fn table(&self) -> &Table {
@@ -155,6 +158,14 @@ impl Metadata {
         self.read(slot, |state| state.clock)
     }
 
+    /// A slot's state, whose writes count as sent from now on. The slot must be locked.
+    pub(crate) fn clone_for_delta(&self, slot: Slot) -> Option<SlotState> {
+        self.edit(slot, |state| {
+            state.sent_at = state.clock.vector.latest();
+            state.clone()
+        })
+    }
+
     fn edit_clocks(&self, slots: &SlotRanges, mut edit: impl FnMut(Slot, &mut Clock)) {
         for slot in slots.slots() {
             if let Some(state) = &mut *self.slots[slot.index()].lock() {
@@ -257,6 +268,21 @@ impl Metadata {
         notes
     }
 
+    /// Rule 29: whether any of these slots has started at a time that is far ahead of `now`, and can
+    /// still forget it.
+    pub fn has_started_ahead(&self, slots: &SlotRanges, now: Timestamp) -> bool {
+        slots.slots().any(|slot| self.clock(slot).is_some_and(|it| it.corrected(now).is_some()))
+    }
+
+    /// The notes that make those slots start at `now` instead. No write may be in progress.
+    pub fn correct_start(&self, slots: &SlotRanges, now: Timestamp) -> Vec<Note> {
+        let Snapshot(states) = self.snapshot(slots);
+        let correct = |(slot, state): (Slot, SlotState)| {
+            Some((slot, SlotState { clock: state.clock.corrected(now)?, ..state }))
+        };
+        Snapshot(states.into_iter().filter_map(correct).collect()).into_notes().collect()
+    }
+
     /// Drops the stable metadata of up to `limit` records, and returns their number.
     pub fn collect(&self, slot: Slot, limit: usize) -> usize {
         self.edit(slot, |state| state.collect(limit)).unwrap_or(0)
@@ -268,6 +294,7 @@ impl Metadata {
             Note::Update { slot, vector, stable, records } => {
                 self.edit(*slot, |state| {
                     state.clock.vector.merge(vector);
+                    state.sent_at = state.clock.vector.latest();
                     state.clock.progress.stable = state.clock.progress.stable.max(*stable);
                     state.insert(records);
                     // This bounds the memory while a long log is replayed.
@@ -318,7 +345,7 @@ pub struct Snapshot(Vec<(Slot, SlotState)>);
 impl Snapshot {
     /// The notes that restore it.
     pub fn into_notes(self) -> impl Iterator<Item = Note> {
-        self.0.into_iter().flat_map(|(slot, SlotState { clock, table, lists })| {
+        self.0.into_iter().flat_map(|(slot, SlotState { clock, table, lists, .. })| {
             let updates =
                 table.map(|it| Note::updates(slot, &clock, it.records().cloned().collect()));
             [Note::Load(slot, Box::new(clock))]

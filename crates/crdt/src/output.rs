@@ -7,9 +7,10 @@ use slotward_types::Slot;
 use crate::clock::Version;
 use crate::delta::KeyState;
 use crate::list::{self, View};
+use crate::merge::{MergeOptions, Merged};
 use crate::name::{KeyName, Kind, Name, decode_expiry};
 use crate::note::Note;
-use crate::record::{Head, Record};
+use crate::record::Record;
 use crate::store::Edit;
 use crate::stream::{self, News};
 
@@ -22,11 +23,15 @@ pub(crate) struct Output<'a> {
     pub(crate) notes: Vec<Note>,
     /// Whether the slot keeps its old records, so that those of removed elements must be replaced.
     pub(crate) keeps_records: bool,
+    pub(crate) options: MergeOptions,
+    pub(crate) needs_more_time: bool,
     /// The version of the writes that the merge itself makes, and whether it has made any.
     pub(crate) version: Version,
     pub(crate) has_written: bool,
     pub(crate) conflicts: u64,
     pub(crate) outlived: Vec<(KeyName, Name)>,
+    pub(crate) restored: Vec<(KeyName, Name)>,
+    pub(crate) discarded: Vec<(KeyName, Name)>,
     /// Of the current key: see [`KeyState::order`].
     order: BTreeMap<Name, usize>,
     news: News,
@@ -37,6 +42,7 @@ impl<'a> Output<'a> {
         slot: Slot,
         store: &'a View<'a>,
         emit: &'a mut dyn FnMut(Edit),
+        options: MergeOptions,
         version: Version,
     ) -> Self {
         Output {
@@ -46,13 +52,24 @@ impl<'a> Output<'a> {
             records: Vec::new(),
             notes: Vec::new(),
             keeps_records: true,
+            options,
+            needs_more_time: false,
             version,
             has_written: false,
             conflicts: 0,
             outlived: Vec::new(),
+            restored: Vec::new(),
+            discarded: Vec::new(),
             order: BTreeMap::new(),
             news: News::new(),
         }
+    }
+
+    /// `notes` precede those for the positions of lists.
+    pub(crate) fn finish(self, mut notes: Vec<Note>) -> Merged {
+        notes.extend(self.notes);
+        let Output { conflicts, outlived, restored, discarded, needs_more_time, .. } = self;
+        Merged { notes, conflicts, outlived, restored, discarded, needs_more_time }
     }
 
     pub(crate) fn new_write(&mut self) -> Version {
@@ -87,7 +104,7 @@ impl<'a> Output<'a> {
     /// can conflict then, and plain members need no elements.
     pub(crate) fn adopt(&mut self, key: KeyName, state: KeyState) {
         let expires_at = state.expiry().and_then(|at| decode_expiry(&at));
-        let mut head = Head { cleared: state.cleared, fill: state.fill, ..Head::default() };
+        let mut head = state.empty_head();
         let mut set = state.plain;
         for (name, element) in state.elements {
             if name.kind != Kind::Expiry {

@@ -86,6 +86,18 @@ plants! {
     DropsSketch,
     /// Rule 24: a member's TTL merges without regard to its value.
     SeparatesMemberTtl,
+    /// Rule 25: a tentative deletion wins against a concurrent write.
+    RestoresNothing,
+    /// Rule 25: a tentative deletion removes only what it has seen.
+    KeepsRemainder,
+    /// Rule 26: a rebase repeats tentative deletions.
+    RepeatsTentativeDeletions,
+    /// Rule 27: the later TTL wins, also against that of a string that it has not seen.
+    ExtendsUnseenString,
+    /// Rule 28: a new key needs no tombstone, even if it has been sent.
+    ForgetsSentKeys,
+    /// Rule 29: a new master keeps the time of a clock that was ahead.
+    KeepsWrongFloor,
 }
 
 #[cfg(feature = "plants")]

@@ -11,14 +11,16 @@ use crate::delta::{Delta, KeyState};
 use crate::draft::Draft;
 use crate::element::{Element, Precedence, Run, Sides};
 use crate::list::View;
-use crate::merge::{Merged, expired_by, is_created_after, remove_outlived_members};
+use crate::merge::{MergeOptions, Merged, expired_by, is_created_after, remove_outlived_members};
 use crate::metadata::SlotState;
 use crate::name::{KeyName, Kind, Name};
 use crate::note::Note;
 use crate::output::Output;
 use crate::plant::{Plant, planted};
+use crate::record::Head;
 use crate::recovery::Report;
 use crate::store::Edit;
+use crate::tentative::restore;
 
 struct Rebase {
     region: RegionId,
@@ -28,6 +30,8 @@ struct Rebase {
     seen: Vector,
     /// The writes that the copy has.
     copied: Vector,
+    /// The writes that the slot had after the loss.
+    kept: Vector,
 }
 
 impl SlotState {
@@ -38,13 +42,14 @@ impl SlotState {
         progress: &Progress,
         loss: &Report,
         store: &View<'_>,
-        now: Timestamp,
+        options: MergeOptions,
         emit: &mut dyn FnMut(Edit),
     ) -> Result<Option<Merged>, Error> {
         let Some(resumed) = self.clock.resumed else { return Ok(None) };
         let region = self.clock.identity.region;
-        let mut needed = self.clock.vector;
-        needed[region] = resumed.written;
+        let mut kept = self.clock.vector;
+        kept[region] = resumed.written;
+        let mut needed = kept;
         for last in loss.vector.versions() {
             // Of another region's writes, only those that this one had acknowledged are needed.
             if last.region == region || progress.heard[last.region] < loss.received {
@@ -71,7 +76,7 @@ impl SlotState {
         };
         let mut copied = copy.vector;
         copied[region] = delivered;
-        let rebase = Rebase { region, delivered, seen, copied };
+        let rebase = Rebase { region, delivered, seen, copied, kept };
 
         let mut clock = self.clock;
         clock.floor = clock.next_version(loss.heard.max(copy.vector.latest())).time;
@@ -79,7 +84,7 @@ impl SlotState {
         clock.progress.merge(progress);
         clock.resumed = None;
 
-        let mut out = Output::new(copy.slot, store, emit, clock.next_version(now));
+        let mut out = Output::new(copy.slot, store, emit, options, clock.next_version(options.now));
         out.keeps_records = false;
         let mut local_keys = self.keys(copy.slot, store);
         copy.for_each_key(|key, mut state| {
@@ -94,11 +99,10 @@ impl SlotState {
             clock.vector.insert(out.version);
         }
         let mut notes = vec![Note::Load(copy.slot, Box::new(clock))];
-        notes.extend(Note::updates(copy.slot, &clock, out.records));
+        notes.extend(Note::updates(copy.slot, &clock, std::mem::take(&mut out.records)));
         // The edits build on the positions that the lists have now.
         notes.extend(self.lists.notes(copy.slot));
-        notes.extend(out.notes);
-        Ok(Some(Merged { notes, conflicts: out.conflicts, outlived: out.outlived }))
+        Ok(Some(out.finish(notes)))
     }
 }
 
@@ -129,7 +133,15 @@ impl Rebase {
             }
         }
 
-        // Rule 19. The other region has deleted no expired key while this one was away.
+        // Rule 26: what has expired or was evicted here may have been stale.
+        let deleted =
+            if planted(Plant::RepeatsTentativeDeletions) { head.cleared } else { head.definite };
+        let is_deleted = has_changed(deleted);
+        if !is_deleted {
+            local = self.restore_written(slot, &key, &head, &state, local, out);
+        }
+
+        // Rule 19. The other region may not have deleted an expired key yet.
         let is_outlived = expired_by(state.expiry(), &slot.clock.vector).is_some_and(|at| {
             let data = local.iter().filter(|(name, _)| name.kind.is_data());
             let len = store.count(&key, local.len() + 1);
@@ -147,9 +159,10 @@ impl Rebase {
             store.value(&key, &Name::EXPIRY)
         };
 
-        if head.cleared[self.region] > self.delivered {
+        if is_deleted {
             let version = out.new_write();
             state.cleared.insert(version);
+            state.definite.insert(version);
             state.elements.retain(|_, element| !element.changed.is_empty());
             for element in state.elements.values_mut() {
                 self.remove_seen(element, version);
@@ -192,12 +205,38 @@ impl Rebase {
         draft.commit(out);
     }
 
+    /// Rule 25: adds to the recent elements all of each key or member among them that the copy has
+    /// deleted tentatively.
+    fn restore_written(
+        &self,
+        slot: &SlotState,
+        key: &KeyName,
+        head: &Head,
+        copy: &KeyState,
+        recent: BTreeMap<Name, Element>,
+        out: &mut Output<'_>,
+    ) -> BTreeMap<Name, Element> {
+        let store = out.store;
+        let mut local = KeyState { elements: recent, ..KeyState::default() };
+        for expiry in copy.marked() {
+            if copy.mark(&expiry).is_some()
+                && copy.is_revocable_by(&expiry, &self.kept)
+                && local.has_write(&expiry, |write| self.is_recent(write))
+            {
+                let load = |name: &Name| slot.load(store, key, head, name);
+                restore(key, &expiry, &mut local.elements, load, out);
+            }
+        }
+        local.elements
+    }
+
     /// Removes the terms that the region had seen. Concurrent ones survive, as in a merge.
     fn remove_seen(&self, element: &mut Element, version: Version) {
         if planted(Plant::RemovesUnseenWrites) {
             element.remove(version);
         }
         element.base = None;
+        element.mark = None;
         element.assignment.take_if(|assignment| self.seen.covers(assignment.version));
         element.runs.iter_mut().filter(|run| self.seen.covers(run.version())).for_each(Run::reset);
         element.changed.insert(version);

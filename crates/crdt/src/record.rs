@@ -50,6 +50,29 @@ pub(crate) struct Head {
     pub(crate) cleared: Vector,
     pub(crate) string: Element,
     pub(crate) expiry: Element,
+    /// Each region's last deletion that was not tentative.
+    #[serde(skip)]
+    pub(crate) definite: Vector,
+    /// Set if the key had neither a value nor a record before this region's write at that time.
+    #[serde(skip)]
+    pub(crate) created_at: Option<Timestamp>,
+}
+
+/// The fields that a head or an element does not encode. It follows them unless it is empty, and older
+/// versions ignore it.
+#[derive(Default, PartialEq, Serialize, Deserialize)]
+struct Trailer {
+    mark: Option<Box<Vector>>,
+    /// Unless all deletions were definite.
+    definite: Option<Vector>,
+    created_at: Option<Timestamp>,
+}
+
+/// Decodes what follows a record's address.
+fn decode_body<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<(Vector, T, Trailer), Error> {
+    let ((changed, body), rest) = postcard::take_from_bytes(bytes)?;
+    let trailer = if rest.is_empty() { Trailer::default() } else { postcard::from_bytes(rest)? };
+    Ok((changed, body, trailer))
 }
 
 impl Head {
@@ -61,8 +84,16 @@ impl Head {
         changed
     }
 
+    /// Records a definite deletion of the whole key.
+    pub(crate) fn clear(&mut self, version: Version) {
+        self.cleared.insert(version);
+        self.definite.insert(version);
+    }
+
     pub(crate) fn collect(&mut self, stable: Timestamp) {
         self.cleared.collect(stable);
+        self.definite.collect(stable);
+        self.created_at.take_if(|at| *at <= stable);
         self.fill.take_if(|fill| fill.version.time <= stable);
         self.string.collect(Kind::String, stable);
         self.string.strip();
@@ -74,7 +105,7 @@ impl Head {
 /// A database, a key, and a field or member unless the record is the key's head.
 type Address<'a> = (u16, &'a Bytes, Option<(Kind, &'a Bytes)>);
 
-/// An encoded address, the versions of the last changes, and a [`Head`] or an [`Element`].
+/// An encoded address, the versions of the last changes, a [`Head`] or an [`Element`], and a trailer.
 ///
 /// Records compare by address. Those of one key are adjacent, with the head first.
 #[derive(Debug, Clone)]
@@ -86,7 +117,13 @@ pub struct Record {
 }
 
 impl Record {
-    fn new(key: &KeyName, name: Option<&Name>, changed: Vector, body: &impl Serialize) -> Record {
+    fn new(
+        key: &KeyName,
+        name: Option<&Name>,
+        changed: Vector,
+        body: &impl Serialize,
+        trailer: &Trailer,
+    ) -> Record {
         let member = name.map(|name| (name.kind, Bytes::new(&name.member)));
         let names_len = key.name.len() + name.map_or(0, |name| name.member.len());
         let mut bytes = Vec::with_capacity(names_len + BODY_CAPACITY);
@@ -95,25 +132,34 @@ impl Record {
         let address_len = bytes.len() as u32;
         if !changed.is_empty() {
             encode(&(changed, body), &mut bytes);
+            if *trailer != Trailer::default() {
+                encode(trailer, &mut bytes);
+            }
         }
         Record { hash: xxh3_64(&key.name) as u32, address_len, bytes: bytes.into() }
     }
 
     /// A record with only an address. Inserting it removes the record there.
     pub(crate) fn vacant(key: &KeyName, name: Option<&Name>) -> Record {
-        Record::new(key, name, Vector::default(), &())
+        Record::new(key, name, Vector::default(), &(), &Trailer::default())
     }
 
     pub(crate) fn of_head(key: &KeyName, mut head: Head) -> Record {
         head.string.strip();
         head.expiry.strip();
-        Record::new(key, None, head.changed(), &head)
+        let trailer = Trailer {
+            mark: head.expiry.mark.take(),
+            definite: (head.definite != head.cleared).then_some(head.definite),
+            created_at: head.created_at,
+        };
+        Record::new(key, None, head.changed(), &head, &trailer)
     }
 
     pub(crate) fn of_member(key: &KeyName, name: &Name, mut element: Element) -> Record {
         element.strip();
         let changed = std::mem::take(&mut element.changed);
-        Record::new(key, Some(name), changed, &element)
+        let trailer = Trailer { mark: element.mark.take(), ..Trailer::default() };
+        Record::new(key, Some(name), changed, &element, &trailer)
     }
 
     /// Checks the bytes completely, so that the accessors cannot fail.
@@ -122,12 +168,14 @@ impl Record {
         let is_valid = match member {
             _ if body.is_empty() => true,
             None => {
-                let (_, head) = postcard::from_bytes::<(Vector, Head)>(body)?;
+                let (_, head, _) = decode_body::<Head>(body)?;
                 head.string.has_valid_runs(Kind::String) && head.expiry.runs.is_empty()
             }
             Some((kind, _)) => {
-                let (_, element) = postcard::from_bytes::<(Vector, Element)>(body)?;
-                kind > Kind::String && element.has_valid_runs(kind)
+                let (_, element, trailer) = decode_body::<Element>(body)?;
+                kind > Kind::String
+                    && element.has_valid_runs(kind)
+                    && (kind.is_expiry() || trailer.mark.is_none())
             }
         };
         let address_len = (bytes.len() - body.len()) as u32;
@@ -155,6 +203,11 @@ impl Record {
         postcard::from_bytes(&self.bytes[self.address_len as usize..]).unwrap_or_default()
     }
 
+    /// Like [`Record::body`], for all of it.
+    fn whole_body<T: Default + for<'a> Deserialize<'a>>(&self) -> (Vector, T, Trailer) {
+        decode_body(&self.bytes[self.address_len as usize..]).unwrap_or_default()
+    }
+
     pub(crate) fn key(&self) -> KeyName {
         let (db, name, _) = self.address();
         KeyName { db, name: name.to_vec() }
@@ -180,7 +233,10 @@ impl Record {
     }
 
     pub(crate) fn head(&self) -> Head {
-        let (_, head): (Vector, Head) = self.body();
+        let (_, mut head, trailer) = self.whole_body::<Head>();
+        head.expiry.mark = trailer.mark;
+        head.definite = trailer.definite.unwrap_or(head.cleared);
+        head.created_at = trailer.created_at;
         head
     }
 
@@ -188,8 +244,8 @@ impl Record {
     pub(crate) fn member(&self) -> Option<(Name, Element)> {
         let (_, _, member) = self.address();
         let (kind, member) = member?;
-        let (changed, element): (Vector, Element) = self.body();
-        Some((Name::new(kind, member), Element { changed, ..element }))
+        let (changed, element, trailer) = self.whole_body::<Element>();
+        Some((Name::new(kind, member), Element { changed, mark: trailer.mark, ..element }))
     }
 
     pub(crate) fn collected(&self, stable: Timestamp) -> Record {

@@ -24,8 +24,19 @@ const FILL_COUNT_LIMIT: usize = 16 << 10;
 /// What a command has done to a key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Change {
+    /// The key did not exist before the changes that follow. Reporting this is optional (rule 28).
+    Created,
     /// The key was deleted, with all of its elements.
     Deleted,
+    /// A deletion has not found the key. That matters only after a
+    /// [tentative one](SlotState::is_deleted_tentatively), which it makes definite.
+    DeletedMissing,
+    /// The key has expired, or all of its members have.
+    Expired,
+    /// The key was evicted.
+    Evicted,
+    /// A field or member has expired.
+    MemberExpired(Name),
     /// The key was deleted, and then given its current value and expiry time.
     Replaced,
     /// An element was set. For [`Name::EXPIRY`], this includes `PERSIST`.
@@ -61,6 +72,16 @@ impl Change {
     pub const EXPIRY: Change = Change::Assigned(Name::EXPIRY, Precedence::Latest);
     /// The key's last field or member was removed, so that it has lost its TTL too.
     pub const EMPTIED: Change = Change::Removed(Name::EXPIRY);
+
+    /// The same without a tentative deletion, for regions before merge version 3.
+    #[must_use]
+    pub fn into_definite(self) -> Change {
+        match self {
+            Change::Expired | Change::Evicted => Change::Deleted,
+            Change::MemberExpired(name) => Change::Removed(name),
+            other => other,
+        }
+    }
 }
 
 /// Records changes that the store already has.
@@ -118,7 +139,17 @@ impl<'a> Writer<'a> {
 
     fn write(&mut self, key: &KeyName, change: &Change, version: Version) {
         match change {
-            Change::Deleted => self.replace(None, key, version),
+            Change::Created => {
+                if let Some(record) = self.state.created(key, version) {
+                    self.push(record);
+                }
+            }
+            Change::Deleted | Change::DeletedMissing => self.delete(key, version, true),
+            Change::Expired => {
+                self.delete(key, version, self.state.has_unconfirmed_ttl(key, &Name::EXPIRY));
+            }
+            Change::Evicted => self.delete(key, version, self.state.has_unconfirmed_writes(key)),
+            Change::MemberExpired(name) => self.expire_member(key, name, version),
             Change::Replaced => self.replace(Some(self.store), key, version),
             Change::Removed(name) if name.kind.is_data() => self.removed.push(name.clone()),
             Change::Removed(name) => self.remove(key, name, version),
@@ -145,6 +176,28 @@ impl<'a> Writer<'a> {
         if let Some(expiry) = self.recorded_expiry(key, name) {
             self.remove(key, &expiry, version);
         }
+    }
+
+    fn delete(&mut self, key: &KeyName, version: Version, is_definite: bool) {
+        let records = match self.state.forgotten(key) {
+            Some(records) => records,
+            None if is_definite => return self.replace(None, key, version),
+            None => self.state.deleted_tentatively(key, version),
+        };
+        self.state.insert(&records);
+        self.records.extend(records);
+        self.clear_positions(key);
+    }
+
+    fn expire_member(&mut self, key: &KeyName, name: &Name, version: Version) {
+        let expiry = name.partner().filter(|expiry| !self.state.has_unconfirmed_ttl(key, expiry));
+        let Some(expiry) = expiry else { return self.remove(key, name, version) };
+        let seen = self.state.clock.vector;
+        self.push(self.state.edited(key, name, |element| element.remove_tentatively(version)));
+        self.push(self.state.edited(key, &expiry, |element| {
+            element.remove_tentatively(version);
+            element.mark = Some(Box::new(seen));
+        }));
     }
 
     fn assign(&mut self, key: &KeyName, name: &Name, version: Version, precedence: Precedence) {
@@ -190,7 +243,7 @@ impl<'a> Writer<'a> {
             let (mut head, members) = self.state.table().key(key);
             let recorded: BTreeSet<Vec<u8>> = members.map(|(name, _)| name.member).collect();
             names.retain(|name| recorded.contains(&name.member));
-            head.cleared.insert(version);
+            head.clear(version);
             self.push(Record::of_head(key, head));
         }
         names.iter().for_each(|name| self.remove(key, name, version));
@@ -200,12 +253,16 @@ impl<'a> Writer<'a> {
         let start = self.records.len();
         let kind = self.state.replace(new, key, version, &mut self.records);
         self.state.insert(&self.records[start..]);
-        if self.state.lists.get(key).is_some() {
-            self.splice(key, Splice::Clear);
-        }
+        self.clear_positions(key);
         if kind == Some(Kind::List) {
             let len = self.store.count(key, usize::MAX);
             self.splice(key, Splice::Insert(Span::pushed(version, false, len)));
+        }
+    }
+
+    fn clear_positions(&mut self, key: &KeyName) {
+        if self.state.lists.get(key).is_some() {
+            self.splice(key, Splice::Clear);
         }
     }
 
@@ -278,7 +335,7 @@ impl SlotState {
             |element: &mut Element| element.assign(version, Precedence::Latest, Vec::new());
 
         let (mut head, members) = self.table().key(key);
-        head.cleared.insert(version);
+        head.clear(version);
         clear(Kind::String, &mut head.string);
         clear(Kind::Expiry, &mut head.expiry);
         for (name, mut element) in members {

@@ -166,6 +166,8 @@ impl Keyspace {
 pub enum DbEvent {
     /// A read found no such key.
     Missed,
+    /// A read has changed a key's access time or frequency.
+    Touched,
     /// A key was added.
     Added,
     /// A key's value was replaced by another.

@@ -178,7 +178,7 @@ fn propagate_writes(
     // Propagate expirations first: the old key's deletion must not follow the new write.
     call.propagate_expired(view);
     // An active region gets here only with a deletion.
-    let notes = call.node.record_removal(DB, key, &[Change::Deleted]);
+    let notes = call.node.record_removal(DB, key, vec![Change::Deleted]);
     let commands = writes.iter().map(|(.., command)| command).chain(&notes);
     call.conn.has_written = true;
     match &mut call.conn.pending_effects {

@@ -19,7 +19,7 @@ const FEATURES: &[Feature] = &[
     Feature { name: "the tier", modules: &["/tier/", "/tier.rs"], words: &["tier", "offload"] },
     Feature {
         name: "active regions",
-        modules: &["/active.rs", "/regions/outbox.rs", "/node-regions/"],
+        modules: &["/active.rs", "/regions/outbox.rs", "/regions/reads.rs", "/node-regions/"],
         words: &[
             "active region",
             "active_region",

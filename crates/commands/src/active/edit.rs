@@ -6,8 +6,9 @@ use slotward_crdt::{Edit, Kind, Name, Store, decode_expiry, decode_score};
 use slotward_json::elements::{assemble, path_argument};
 use slotward_keyspace::{DbIndex, List, Stream, ValueRef};
 use slotward_resp::{OwnedArgs, format_double};
+use slotward_types::UnixMillis;
 
-use super::{KeyspaceStore, list, stream};
+use super::{KeyspaceStore, list, stream, string};
 
 /// Maximum number of elements per command, and the size at which a command is complete.
 pub(super) const ELEMENTS_MAX: usize = 512;
@@ -28,6 +29,15 @@ impl Commands<'_> {
     /// Adds a command whose key follows its name.
     pub(super) fn push(&mut self, name: &str, arguments: &[&[u8]]) {
         self.push_words([name.as_bytes(), self.key].into_iter().chain(arguments.iter().copied()));
+    }
+
+    /// Gives the key the edit's expiry time, unless it has that.
+    fn push_expiry(&mut self, edit: &Edit, stored: Option<UnixMillis>) {
+        match edit.expires_at {
+            at if at == stored => {}
+            Some(at) => self.push("PEXPIREAT", &[at.0.to_string().as_bytes()]),
+            None => self.push("PERSIST", &[]),
+        }
     }
 
     /// Adds as many commands as these elements need, each of which has `N` arguments.
@@ -78,14 +88,26 @@ impl KeyspaceStore<'_> {
     pub fn push_edit(&self, edit: &Edit, out: &mut Vec<(DbIndex, OwnedArgs)>) {
         let commands = &mut Commands { db: DbIndex(edit.key.db), key: &edit.key.name, out };
         let expires_at = edit.expires_at.map(|at| at.0.to_string());
+        let mut stored = self.entry(&edit.key);
         if let [(Name { kind: Kind::String, .. }, value)] = &edit.set[..] {
-            return match &expires_at {
-                Some(at) => commands.push("SET", &[value, b"PXAT", at.as_bytes()]),
-                None => commands.push("SET", &[value]),
+            let ranges = match stored.map(|entry| entry.value) {
+                Some(ValueRef::String(old)) if !edit.deletes => {
+                    string::changed_ranges(&old.to_vec(), value)
+                }
+                _ => None,
             };
+            let Some(ranges) = ranges else {
+                return match &expires_at {
+                    Some(at) => commands.push("SET", &[value, b"PXAT", at.as_bytes()]),
+                    None => commands.push("SET", &[value]),
+                };
+            };
+            for range in ranges {
+                commands.push("SETRANGE", &[range.start.to_string().as_bytes(), &value[range]]);
+            }
+            return commands.push_expiry(edit, stored.and_then(|entry| entry.expires_at));
         }
 
-        let mut stored = self.entry(&edit.key);
         // `JSON.SET` at the root replaces a document by itself.
         if edit.deletes
             && (self.kind(&edit.key), edit.kind()) != (Some(Kind::Json), Some(Kind::Json))
@@ -104,11 +126,7 @@ impl KeyspaceStore<'_> {
             (_, Some(Kind::Json)) => push_document(edit, commands),
             (_, kind) => push_members(kind.or(self.kind(&edit.key)), edit, commands),
         }
-        match &expires_at {
-            _ if edit.expires_at == stored.and_then(|entry| entry.expires_at) => {}
-            Some(at) => commands.push("PEXPIREAT", &[at.as_bytes()]),
-            None => commands.push("PERSIST", &[]),
-        }
+        commands.push_expiry(edit, stored.and_then(|entry| entry.expires_at));
     }
 }
 

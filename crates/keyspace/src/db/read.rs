@@ -163,21 +163,30 @@ impl Db<'_> {
         // SAFETY: the entry is live; the view is not kept.
         let is_offloaded = unsafe { ptr.view() }.is_offloaded();
         let ptr = if is_offloaded { self.consider_promotion(key, ptr) } else { ptr };
-        self.touch_entry(ptr);
+        self.touch_entry(key, ptr);
         ptr
     }
 
     /// Records an access to an entry that was just looked up.
     #[inline]
-    fn touch_entry(&mut self, ptr: EntryPtr) {
+    fn touch_entry(&mut self, key: &Key<'_>, ptr: EntryPtr) {
         // SAFETY: the entry is live; the view is not kept.
         let view = unsafe { ptr.view() };
-        Entry::touch(view, self.clock.after_read(view.access()));
+        let access = self.clock.after_read(view.access());
+        if access != view.access() {
+            Entry::touch(view, access);
+            self.record_event(DbEvent::Touched, key);
+        }
+    }
+
+    /// The key's LFU counter, even if it has expired. It is 0 under the time-based rules.
+    pub fn access_count(&self, key: &Key<'_>) -> Option<u8> {
+        Some(self.clock.count(self.stored_entry(key)?.access()))
     }
 
     /// Whether the key exists. Updates its LRU/LFU metadata.
     pub fn touch(&mut self, key: &Key<'_>) -> bool {
-        self.lookup(key).inspect(|ptr| self.touch_entry(*ptr)).is_some()
+        self.lookup(key).inspect(|ptr| self.touch_entry(key, *ptr)).is_some()
     }
 
     /// Whether the key exists. Does not update its LRU/LFU metadata.

@@ -68,6 +68,11 @@ impl Policy {
         }
     }
 
+    /// Whether reading a key may protect it.
+    pub fn depends_on_reads(self) -> bool {
+        matches!(self.order, Order::Idle | Order::Frequency)
+    }
+
     /// Whether the keyspace has keys that this policy may evict.
     pub fn has_candidates(self, keyspace: &Keyspace) -> bool {
         (if self.volatile { keyspace.total_volatile_keys() } else { keyspace.total_keys() }) > 0

@@ -9,10 +9,10 @@ use slotward_regions::active::{Member, Membership, Phase};
 use tokio::time::sleep;
 
 use super::membership::{advance, committed};
-use super::protocol::{ActiveRequest, MasterReport};
+use super::protocol::{ActiveRequest, Admission, MasterReport};
 use super::route::{Destination, peer_named};
 use super::session::Session;
-use super::{HEARTBEAT_INTERVAL, preflight};
+use super::{HEARTBEAT_INTERVAL, preflight, version};
 use crate::protocol::Request;
 use crate::status::report;
 use crate::{dial, members, pairing};
@@ -63,10 +63,12 @@ async fn take_step(node: &Arc<Node>, own: &Membership) -> anyhow::Result<()> {
         // Once the other regions have forgotten this one, they acknowledge nothing more. That they had
         // everything is therefore committed first.
         Phase::Leaving if super::region_status(node).await.is_drained() => next.phase = Phase::Left,
-        Phase::Active if !own.has_v2() => match check_versions(node, own).await {
-            Ok(()) => next.merge_version = Membership::MERGE_VERSION,
-            Err(_) => sleep(UPGRADE_INTERVAL).await,
-        },
+        Phase::Active if own.merge_version < Membership::MERGE_VERSION => {
+            match version::check_next(node, own).await {
+                Ok(()) => next.merge_version += 1,
+                Err(_) => sleep(UPGRADE_INTERVAL).await,
+            }
+        }
         Phase::Active | Phase::Leaving => {}
     }
     advance(node, own, Some(next)).await
@@ -82,10 +84,18 @@ async fn request_admission(node: &Arc<Node>, own: &Membership) -> anyhow::Result
     };
     let new = Member::new(own.token, own.name.clone(), addresses);
     let first = peer_named(own, None)?;
-    let request =
-        ActiveRequest::Admit { group: own.group, new: new.clone(), founder: first.clone() };
+    let admission = Admission { group: own.group, new: new.clone(), founder: first.clone() };
+    // Likewise, `join` has checked that all nodes have the group's version at the time.
+    let version = version::of_region(node).await.unwrap_or(own.merge_version);
     let ask = async |peer: &Member| {
-        Destination::new(node, own, peer.id).call::<Membership>(request.clone()).await
+        let destination = Destination::new(node, own, peer.id);
+        match destination.call::<Membership>(ActiveRequest::Admit(admission.clone(), version)).await
+        {
+            Err(error) if preflight::is_unknown_request(&error) => {
+                destination.call(ActiveRequest::AdmitV2(admission.clone())).await
+            }
+            reply => reply,
+        }
     };
     let mut reply = ask(first).await;
     // The others know if it has been removed.
@@ -116,13 +126,4 @@ async fn has_applied(node: &Arc<Node>, own: &Membership) -> anyhow::Result<bool>
     let reports: anyhow::Result<Vec<_>> = reports.into_iter().collect();
     let reports = reports.context("the removal of a region waits for a master")?;
     Ok(reports.into_iter().all(|report| own.roster().eq(report.roster)))
-}
-
-/// Fails unless all nodes and sentinels of all regions have the current merge version.
-async fn check_versions(node: &Arc<Node>, own: &Membership) -> anyhow::Result<()> {
-    preflight::check_version(node).await?;
-    for peer in own.peers() {
-        Destination::new(node, own, peer.id).call::<()>(ActiveRequest::CheckVersion).await?;
-    }
-    Ok(())
 }

@@ -10,9 +10,9 @@ use slotward_node::cluster::control::NO_REQUESTER;
 use slotward_regions::Regions;
 use slotward_regions::active::{Member, Membership, Phase};
 
-use super::protocol::{ActiveRequest, Envelope, MasterReport};
+use super::protocol::{ActiveRequest, Admission, Envelope, MasterReport};
 use super::route::{Destination, peer_named};
-use super::{HEARTBEAT_INTERVAL, exchange, preflight};
+use super::{HEARTBEAT_INTERVAL, exchange, preflight, version};
 use crate::protocol::{Hello, NodeFacts, Request};
 use crate::{dial, encrypted, members, pairing};
 
@@ -87,15 +87,17 @@ pub(super) fn describe(token: u64, nodes: &[NodeFacts]) -> Member {
 /// Returns the membership afterwards. It lacks the new region if another member must admit it.
 pub(super) async fn admit(
     node: &Node,
-    group: u64,
-    new: &Member,
-    founder: &Member,
+    Admission { group, new, founder }: &Admission,
+    merge_version: u8,
 ) -> anyhow::Result<Membership> {
+    const CHANGED: &str = "its regions have changed since the join began: run slotward cluster leave --force and join again";
     update(node, format!("region {}", new.name), &|own| {
-        if own.is_none() && group == next_group(node) { *own = Some(Membership::founding(founder.clone())); }
-let own = own.as_mut().filter(|own| own.group == group);
-let own = own.context("its regions have changed since the join began: run slotward cluster leave --force and join again")?;
-Ok(own.admit(new.clone())?)
+        if own.is_none() && *group == next_group(node) {
+            *own = Some(Membership::founding(founder.clone()));
+        }
+        let own = own.as_mut().filter(|own| own.group == *group).context(CHANGED)?;
+        version::check_joining(own, merge_version)?;
+        Ok(own.admit(new.clone())?)
     })
     .await?;
     committed(node).context(NOT_ACTIVE)
@@ -141,6 +143,37 @@ pub(super) async fn remove(node: &Node, leaver: &Membership) -> anyhow::Result<(
     .await
 }
 
+/// The reply to [`ActiveRequest::CheckJoin`].
+pub(super) async fn check_join(
+    node: &Arc<Node>,
+    merge_version: u8,
+) -> anyhow::Result<(Vec<NodeFacts>, Membership)> {
+    // The keys of a member have been checked before.
+    let facts = preflight::check_region(node, committed(node).is_none()).await?;
+    let group =
+        committed(node).unwrap_or_else(|| Membership::founding(describe(next_group(node), &facts)));
+    version::check_joining(&group, merge_version)?;
+    Ok((facts, group))
+}
+
+async fn ask_to_join(
+    node: &Arc<Node>,
+    peers: &[String],
+) -> anyhow::Result<(Vec<NodeFacts>, Membership)> {
+    let ask = async |request| {
+        let mut connection = dial::any(node, peers, Hello { target: None, from: None })
+            .await
+            .context("cannot reach the other region's region-port")?;
+        connection.send(&Request::Active(request)).await?;
+        anyhow::Ok(connection.receive_reply::<(Vec<NodeFacts>, Membership)>().await)
+    };
+    let mut reply = ask(ActiveRequest::CheckJoin(version::of_region(node).await?)).await?;
+    if reply.as_ref().is_err_and(preflight::is_unknown_request) {
+        reply = ask(ActiveRequest::CheckJoinV2).await?;
+    }
+    reply.map_err(preflight::explain).context("the other region is not ready")
+}
+
 /// Starts joining the region at these addresses. In a member, changes the addresses, and
 /// cancels a leave that has not drained yet.
 pub(crate) async fn join(
@@ -155,15 +188,7 @@ pub(crate) async fn join(
         return join_again(node, own, peers).await;
     }
     let own = preflight::check_region(node, false).await.context("this region is not ready")?;
-    let mut connection = dial::any(node, &peers, Hello { target: None, from: None })
-        .await
-        .context("cannot reach the other region's region-port")?;
-    connection.send(&Request::Active(ActiveRequest::CheckJoin)).await?;
-    let (others, group): (Vec<NodeFacts>, Membership) = connection
-        .receive_reply()
-        .await
-        .map_err(preflight::explain)
-        .context("the other region is not ready")?;
+    let (others, group) = ask_to_join(node, &peers).await?;
     own.iter().try_for_each(|own| preflight::check_match(own, &others, replace))?;
     encrypted::check_peer(node, &peers).await?;
 

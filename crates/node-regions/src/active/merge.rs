@@ -1,12 +1,13 @@
 //! Executes a delta as ordinary commands, so that it reaches replicas, files, indexes, keyspace
 //! notifications and blocked clients like any write.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use anyhow::ensure;
 use slotward_commands::{ExpiredData, KeyspaceStore};
-use slotward_crdt::{Delta, Edit, Merged, Report, SlotState, Store};
+use slotward_crdt::{Delta, Edit, MergeOptions, Merged, Report, SlotState, Store};
 use slotward_keyspace::DbIndex;
 use slotward_node::Node;
 use slotward_node::execution::apply::Applier;
@@ -14,6 +15,7 @@ use slotward_node::execution::blocking;
 use slotward_node::execution::eviction::{self, MemoryStatus};
 use slotward_node::persistence::rollback;
 use slotward_node_base::platform::clock;
+use slotward_node_base::platform::working_memory::WorkingMemory;
 use slotward_resp::OwnedArgs;
 use slotward_topology::SlotRanges;
 use slotward_types::{Slot, UnixMillis};
@@ -39,11 +41,30 @@ struct Plan {
 }
 
 impl Plan {
+    /// Even a small delta may need a long hold, if it makes this region restore a large key.
+    async fn under(
+        held: &mut HeldSlot<'_>,
+        delta: Delta,
+        loss: Option<Report>,
+    ) -> anyhow::Result<(Option<Plan>, WorkingMemory)> {
+        let delta = Arc::new(delta);
+        loop {
+            let (delta, len_max) = (delta.clone(), held.elements_max());
+            let (plan, memory) =
+                held.read(move |node, store| Plan::new(node, store, &delta, loss, len_max)).await?;
+            match plan? {
+                Some(plan) if plan.merged.needs_more_time => held.make_long(),
+                plan => return Ok((plan, memory)),
+            }
+        }
+    }
+
     fn new(
         node: &Node,
         store: &KeyspaceStore<'_>,
         delta: &Delta,
         loss: Option<Report>,
+        restored_len_max: usize,
     ) -> anyhow::Result<Option<Plan>> {
         let has_limit = node.live.load().maxmemory > 0;
         let mut commands = Vec::new();
@@ -58,8 +79,9 @@ impl Plan {
             store.push_edit(&edit, &mut commands);
         };
         let active = &node.regions.active;
-        let timestamp = active.timestamp(now);
-        let merged = active.metadata().merge(delta, store, loss, timestamp, &mut emit)?;
+        let options =
+            MergeOptions { now: active.timestamp(now), has_v3: active.has_v3(), restored_len_max };
+        let merged = active.metadata().merge(delta, store, loss, options, &mut emit)?;
         let last_db = commands.iter().map(|(db, _)| db.0).max().unwrap_or(0);
         ensure!(
             last_db < node.keyspace.databases(),
@@ -130,9 +152,8 @@ impl Session {
             .metadata()
             .clock(slot)
             .and_then(|clock| self.recovery.borrow().loss(slot, &clock, &self.regions));
-        let (plan, _memory) =
-            held.read(move |node, store| Plan::new(node, store, &delta, loss)).await?;
-        let Some(Plan { commands, expired, now, merged, added_bytes }) = plan? else {
+        let (plan, _memory) = Plan::under(held, delta, loss).await?;
+        let Some(Plan { commands, expired, now, merged, added_bytes }) = plan else {
             return Ok(false);
         };
         if !self.has_room(added_bytes, may_evict) {
@@ -181,7 +202,10 @@ impl Session {
             return true;
         }
         // Like a client's write, a delta is admitted by the memory before it.
-        let limit = maxmemory + maxmemory / MARGIN_DIVISOR;
+        // Metadata must not stop the merges that would let it be collected.
+        let active = &self.node.regions.active;
+        let metadata = active.displacing_part(active.metadata_bytes());
+        let limit = maxmemory + maxmemory / MARGIN_DIVISOR + metadata;
         added_bytes < limit
             && (self.node.memory_counted() <= limit || self.node.measure_memory() <= limit)
     }

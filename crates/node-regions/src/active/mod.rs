@@ -12,12 +12,14 @@ mod merge;
 mod messages;
 mod preflight;
 pub(super) mod protocol;
+mod reads;
 pub(super) mod route;
 mod session;
 mod slot_access;
 mod source;
 mod status;
 mod subscriber;
+mod version;
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -28,7 +30,7 @@ pub(crate) use messages::forward;
 use slotward_crdt::Metadata;
 use slotward_keyspace::Listener;
 use slotward_regions::active::{Membership, PairMembership};
-use slotward_types::Slot;
+use slotward_types::{Slot, UnixMillis};
 
 use slotward_node::Node;
 use slotward_node::execution::worker::Worker;
@@ -46,6 +48,8 @@ use super::master::Master;
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(200);
 /// The interval at which client-side caches are flushed while expiry is held up.
 const CACHE_FLUSH_INTERVAL: Duration = Duration::from_secs(2);
+/// Expiry counts as held up if a key is not deleted within this time.
+const EXPIRY_DELAY_MS_MAX: i64 = 1000;
 /// The number of records that are collected while a slot's writers wait, and between two yields.
 const RECORDS_PER_LOCK: usize = 128;
 const RECORDS_PER_YIELD: usize = 4096;
@@ -67,6 +71,7 @@ pub(super) async fn supervise(worker: Rc<Worker>) {
         }
         super::run_if(node, || has_leftovers(node), || node.forget_other_groups()).await;
         messages::drop_stale(node);
+        node.update_metadata_limits();
         let metadata = active.used_metadata();
         if let Some(metadata) = metadata.filter(|metadata| metadata.bytes() > 0) {
             collect_garbage(metadata).await;
@@ -101,16 +106,15 @@ fn has_leftovers(node: &Arc<Node>) -> bool {
     role.is_master() && node.live.load().settings.replicaof.is_none()
 }
 
-/// Whether clients may cache keys that have expired. They hear of a key's deletion, which waits for
-/// the other region.
+/// Whether clients may cache keys that have expired. They hear of a key's deletion, which may wait for
+/// another region.
 fn hides_expiry_from_caches(node: &Node) -> bool {
     let Some(metadata) = node.regions.active.used_metadata() else { return false };
-    let overdue = clock::unix_now().0 - CACHE_FLUSH_INTERVAL.as_millis() as i64;
+    let overdue = UnixMillis(clock::unix_now().0 - EXPIRY_DELAY_MS_MAX);
     let regions = node.regions.active.counted();
     let is_held =
-        |slot| metadata.clock(slot).is_some_and(|it| it.expiry_horizon(&regions).0 < overdue);
-    node.tracking.is_used()
-        && node.keyspace.due_slots(clock::unix_now(), 0..Slot::COUNT).any(is_held)
+        |slot| metadata.clock(slot).is_some_and(|it| it.expiry_horizon(&regions) < overdue);
+    node.tracking.is_used() && node.keyspace.due_slots(overdue, 0..Slot::COUNT).any(is_held)
 }
 
 async fn collect_garbage(metadata: &Metadata) {
@@ -178,16 +182,19 @@ pub(super) async fn reply(
         ActiveRequest::CheckVersion => {
             connection.reply(&preflight::check_version(node).await?).await
         }
-        ActiveRequest::CheckJoin => {
-            // The keys of a member have been checked before.
-            let facts = preflight::check_region(node, committed(node).is_none()).await?;
-            let group = committed(node).unwrap_or_else(|| {
-                Membership::founding(membership::describe(membership::next_group(node), &facts))
-            });
-            connection.reply(&(facts, group)).await
+        ActiveRequest::NodeVersion => connection.reply(&Membership::MERGE_VERSION).await,
+        ActiveRequest::RegionVersion => connection.reply(&version::of_region(node).await?).await,
+        ActiveRequest::CheckJoinV2 => {
+            connection.reply(&membership::check_join(node, version::UNREPORTED).await?).await
         }
-        ActiveRequest::Admit { group, new, founder } => {
-            connection.reply(&membership::admit(node, group, &new, &founder).await?).await
+        ActiveRequest::CheckJoin(version) => {
+            connection.reply(&membership::check_join(node, version).await?).await
+        }
+        ActiveRequest::AdmitV2(admission) => {
+            connection.reply(&membership::admit(node, &admission, version::UNREPORTED).await?).await
+        }
+        ActiveRequest::Admit(admission, version) => {
+            connection.reply(&membership::admit(node, &admission, version).await?).await
         }
         ActiveRequest::Remove(leaver) => {
             connection.reply(&membership::remove(node, &leaver).await?).await

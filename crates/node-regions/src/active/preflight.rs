@@ -26,9 +26,14 @@ const FEATURES_TIMEOUT: Duration = Duration::from_secs(10);
 /// How an older version reports a request that it does not know.
 const UNKNOWN_REQUEST: &str = "damaged block";
 
-/// Names the likely cause if a node could not decode a request.
+/// Whether a node could not decode a request.
+pub(super) fn is_unknown_request(error: &anyhow::Error) -> bool {
+    error.to_string().starts_with(UNKNOWN_REQUEST)
+}
+
+/// Names the likely cause of such an error.
 pub(super) fn explain(error: anyhow::Error) -> anyhow::Error {
-    if error.to_string().starts_with(UNKNOWN_REQUEST) {
+    if is_unknown_request(&error) {
         return anyhow::anyhow!("its version lacks the feature active-active-v2: upgrade it");
     }
     error
@@ -66,7 +71,7 @@ pub(super) async fn check_region(
     Ok(facts)
 }
 
-/// Fails unless all nodes and sentinels have the current merge version.
+/// Fails unless all nodes and sentinels have merge version 2.
 pub(super) async fn check_version(node: &Arc<Node>) -> anyhow::Result<()> {
     for member in members::all(node) {
         let request = Request::Active(ActiveRequest::MasterReport);

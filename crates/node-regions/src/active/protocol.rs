@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 use slotward_crdt::{Batch, RegionId};
 use slotward_node_base::services::regions::outbox::Message;
+use slotward_node_base::services::regions::reads::ReadKey;
 use slotward_regions::active::{ActiveMaster, Member, Membership, PairMembership, PeerLag, Roster};
 
 use crate::protocol::SourceMaster;
@@ -37,6 +38,14 @@ impl From<PairMembership> for Envelope {
     }
 }
 
+/// A region's request to become a member.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct Admission {
+    pub(super) group: u64,
+    pub(super) new: Member,
+    pub(super) founder: Member,
+}
+
 /// What a dedicated connection carries.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub(crate) enum Purpose {
@@ -47,14 +56,14 @@ pub(crate) enum Purpose {
 }
 
 /// A request with one reply, which each variant names. Those of merge version 1 are used until all
-/// regions have a later one.
+/// regions have a later one. A new variant goes last, since its place is its code.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) enum ActiveRequest {
     /// Fails if the node could not be part of an active region. `()`.
     CheckNode {
         with_keys: bool,
     },
-    /// Refused, like the next: a new group has the current merge version.
+    /// Refused, like the next: a new group has at least merge version 2.
     CheckJoinV1,
     AdmitV1(PairMembership),
     /// `()`.
@@ -68,17 +77,12 @@ pub(crate) enum ActiveRequest {
     MasterReportV1,
     /// The `PairMembership`, if any, and each `ActiveMaster`.
     RegionStatusV1,
-    /// Fails unless all nodes and sentinels of the region have the current merge version. `()`.
+    /// Fails unless all nodes and sentinels of the region have merge version 2. `()`.
     CheckVersion,
-    /// Fails if the region could not be joined. The `NodeFacts` of all nodes, and its `Membership`,
-    /// which for an independent region is the one that it would found.
-    CheckJoin,
-    /// Adds a region to the group. An independent region first founds it. `Membership`.
-    Admit {
-        group: u64,
-        new: Member,
-        founder: Member,
-    },
+    /// Like `CheckJoin`, from a region with merge version 2.
+    CheckJoinV2,
+    /// Like `Admit`, from a region with merge version 2.
+    AdmitV2(Admission),
     /// Removes the sender. `()`.
     Remove(Membership),
     /// [`Summary`] and `Membership`. `address` is the sender's announced one, if it is the coordinator.
@@ -90,6 +94,16 @@ pub(crate) enum ActiveRequest {
     MasterReport,
     /// `ActiveStatus`.
     RegionStatus,
+    /// The node's merge version. `u8`.
+    NodeVersion,
+    /// The lowest merge version among the region's nodes. `u8`.
+    RegionVersion,
+    /// Fails if a region with this merge version could not join. The `NodeFacts` of all nodes, and
+    /// the `Membership`, which for an independent region is the one that it would found.
+    CheckJoin(u8),
+    /// Adds a region with this merge version to the group. An independent region first founds it.
+    /// `Membership`.
+    Admit(Admission, u8),
 }
 
 /// The state of a master, for the others in its region.
@@ -121,4 +135,6 @@ pub(super) enum LinkMessage {
     Mark(String),
     /// Messages, after the writes that precede them.
     Published(Vec<Message>),
+    /// Since merge version 3: keys that the source's clients have read.
+    Read(Vec<ReadKey>),
 }

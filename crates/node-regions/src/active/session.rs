@@ -19,10 +19,11 @@ use slotward_node::execution::worker::Worker;
 use slotward_node_base::platform::clock;
 use slotward_node_base::services::regions::Mode;
 use slotward_node_base::services::regions::active::NO_TIME_LIMIT;
+use slotward_node_base::services::regions::reads::ReadKey;
 use slotward_regions::active::{ActiveMaster, Membership, Roster};
 use slotward_tasks::spawn_local;
 use slotward_topology::SlotRanges;
-use slotward_types::{NodeId, Slot};
+use slotward_types::{NodeId, Slot, UnixMillis};
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::sleep;
 
@@ -34,6 +35,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// How far timestamps may lead the other region's clock. It leaves a margin for that region's
 /// nodes to differ.
 const TIME_LEAD_MS_MAX: i64 = CLOCK_SKEW_MS_MAX - 1000;
+/// How long a new session waits for another region's time before it trusts its own.
+const TIME_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
 thread_local! {
     static CURRENT: RefCell<Weak<Session>> = const { RefCell::new(Weak::new()) };
@@ -67,6 +70,8 @@ pub(super) struct Session {
     pub(super) problem: Mutex<Option<String>>,
     /// The number of heartbeats so far.
     pub(super) heartbeats: Cell<u64>,
+    /// The keys that clients have read before the last heartbeat.
+    pub(super) reads: RefCell<Vec<ReadKey>>,
     /// Slots whose last delta did not fit in memory, and when it arrived.
     pub(super) stopped: RefCell<BTreeMap<Slot, Instant>>,
     /// Slots under a long hold. They take no part in heartbeats or reports.
@@ -106,6 +111,7 @@ pub(super) fn start(
         recovery: RefCell::default(),
         problem: Mutex::default(),
         heartbeats: Cell::default(),
+        reads: RefCell::default(),
         stopped: RefCell::default(),
         busy: RefCell::default(),
         saved: tokio::sync::Mutex::default(),
@@ -230,16 +236,19 @@ impl Session {
     async fn run(self: &Rc<Self>) {
         let mut links = BTreeMap::<(RegionId, NodeId), JoinHandle<()>>::new();
         let mut link_ids = (0..).map(LinkId);
+        let started_at = Instant::now();
         while self.is_current() {
             // One region with a slow clock must not hold back the timestamps for the others.
-            let times = self.peers.iter().filter_map(|peer| peer.time.get());
-            if let Some(time) = times.map(|(time, at)| time + at.elapsed().as_millis() as i64).max()
-            {
-                let limit = time + TIME_LEAD_MS_MAX;
+            let latest = self.peer_times().max();
+            if let Some(time) = latest {
+                let limit = time.0 + TIME_LEAD_MS_MAX;
                 self.node.regions.active.time_limit.store(limit, Ordering::Relaxed);
+                self.correct_start().await;
             }
-            let owned = self.heartbeat();
-            if !self.publish(&owned) {
+            // Neither a heartbeat nor an expiry can be taken back if the clock is ahead.
+            let trusts_clock = latest.is_some() || started_at.elapsed() > TIME_CHECK_TIMEOUT;
+            let owned = if trusts_clock { self.heartbeat() } else { self.owned_slots() };
+            if !self.publish(&owned, trusts_clock) {
                 let open = || {
                     self.node.log_note(Note::Open(self.owned_slots(), self.identity, self.now()))
                 };
@@ -259,6 +268,32 @@ impl Session {
         }
     }
 
+    /// The time by the clock of each other region that has ever replied.
+    fn peer_times(&self) -> impl Iterator<Item = UnixMillis> {
+        let times = self.peers.iter().filter_map(|peer| peer.time.get());
+        times.map(|(time, at)| UnixMillis(time + at.elapsed().as_millis() as i64))
+    }
+
+    /// Rule 29: forgets a start at a time that the other regions would refuse.
+    async fn correct_start(&self) {
+        let metadata = self.metadata();
+        let is_due = || {
+            self.node.regions.active.unconfirmed.load(Ordering::Relaxed) > 0
+                && self.may_change_clocks()
+                && metadata.has_started_ahead(&self.idle_slots(), self.now())
+        };
+        let correct = || {
+            tracing::warn!("The clock was ahead of the other regions' when this master started");
+            // In one transaction, since the first note of a slot drops its records.
+            let notes = metadata.correct_start(&self.idle_slots(), self.now());
+            for note in &notes {
+                metadata.apply(note);
+            }
+            self.node.append_notes(&notes);
+        };
+        crate::run_if(&self.node, is_due, correct).await;
+    }
+
     /// Returns the owned slots.
     fn heartbeat(&self) -> SlotRanges {
         let _barrier = self.worker.participant.enter();
@@ -271,6 +306,7 @@ impl Session {
                 recovery,
                 self.now(),
             ));
+            self.reads.replace(self.node.regions.active.reads.take());
             self.heartbeats.update(|count| count + 1);
         }
         owned
@@ -286,7 +322,7 @@ impl Session {
     }
 
     /// Publishes the state of the slots. Returns whether all of them have metadata.
-    fn publish(&self, owned: &SlotRanges) -> bool {
+    fn publish(&self, owned: &SlotRanges, trusts_clock: bool) -> bool {
         let regions = &self.node.regions;
         if regions.gate().mode() != Mode::Leaving {
             self.leaving_since.set(None);
@@ -328,6 +364,10 @@ impl Session {
         }
         if is_drained {
             status.drained = owned.clone();
+        }
+        if trusts_clock && regions.active.has_v3() {
+            // A clock that is ahead must not end the TTLs of another region's clients.
+            horizon = self.peer_times().fold(clock::unix_now(), UnixMillis::min);
         }
         regions.active.expiry_horizon.store(horizon.0, Ordering::Relaxed);
         for (published, at) in regions.active.heard_at.iter().zip(heard_at) {

@@ -61,16 +61,24 @@ impl<'s> HeldSlot<'s> {
 
     /// Makes the hold a long one, unless it is for a delta that is quick to build or to merge.
     pub(super) fn prepare_for(&mut self, is_copy: bool, delta_bytes: usize) {
-        let session = self.session;
-        let changed = session.metadata().read(self.slot, SlotState::changed_elements);
+        let changed = self.session.metadata().read(self.slot, SlotState::changed_elements);
         if delta_bytes > SHORT_BYTES_MAX
             || changed > Some(SHORT_ELEMENTS_MAX)
             || (is_copy && self.is_large())
         {
-            self.long = Some(session.node.barrier.long_guard());
-            self.short = None;
-            session.busy.borrow_mut().insert(self.slot);
+            self.make_long();
         }
+    }
+
+    pub(super) fn make_long(&mut self) {
+        self.long = Some(self.session.node.barrier.long_guard());
+        self.short = None;
+        self.session.busy.borrow_mut().insert(self.slot);
+    }
+
+    /// The number of elements that may be visited under this hold.
+    pub(super) fn elements_max(&self) -> usize {
+        if self.long.is_some() { usize::MAX } else { SHORT_ELEMENTS_MAX }
     }
 
     fn is_large(&mut self) -> bool {

@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 use slotward_crdt::{Delta, RegionId, Sender, Visit};
 
 use slotward_node_base::platform::working_memory::WorkingMemory;
+use slotward_node_base::services::regions::reads::ReadKey;
 use slotward_types::Slot;
 use tokio::task::yield_now;
 use tokio::time::{MissedTickBehavior, interval, timeout};
@@ -95,6 +96,10 @@ impl Link<'_> {
                 .lock()
                 .take(|it| sender.serves(it.slot))
         };
+        if with_heartbeat {
+            // Before the deltas, for which the other region may have to evict.
+            self.send_reads().await?;
+        }
         let due = self.sender.lock().due_slots(metadata, with_heartbeat);
         for slot in due {
             if !node.owns(slot) {
@@ -120,6 +125,19 @@ impl Link<'_> {
             self.connection.reply(&LinkMessage::Mark(text)).await?;
         }
         Ok(())
+    }
+
+    async fn send_reads(&self) -> anyhow::Result<()> {
+        let keys: Vec<ReadKey> = {
+            let sender = self.sender.lock();
+            let reads = self.session.reads.borrow();
+            reads.iter().filter(|read| sender.serves(read.slot)).cloned().collect()
+        };
+        if keys.is_empty() {
+            return Ok(());
+        }
+        let bytes = keys.iter().map(|read| read.name.len()).sum();
+        self.connection.reply_with_data(&LinkMessage::Read(keys), bytes).await
     }
 
     /// With the slot locked, no transaction is half done, and each write is in the log.

@@ -19,7 +19,7 @@ use super::membership::NOT_ACTIVE;
 use super::protocol::{Envelope, LinkMessage, Purpose};
 use super::route::{self, Destination};
 use super::session::{Peer, Session};
-use super::{HEARTBEAT_INTERVAL, messages};
+use super::{HEARTBEAT_INTERVAL, messages, reads};
 use crate::connection::Connection;
 use crate::protocol::{Request, SourceMaster};
 use crate::{RETRY_DELAY, status};
@@ -121,6 +121,7 @@ impl Session {
                 Some(LinkMessage::Published(batch)) => {
                     messages::publish(&self.worker, &self.master, batch).await
                 }
+                Some(LinkMessage::Read(keys)) => reads::apply(&self.worker, &keys).await,
                 Some(LinkMessage::Mark(text)) => {
                     if let Some(mark) = Mark::from_text(text.as_bytes()) {
                         // The tool sends another mark if it gets no summary.

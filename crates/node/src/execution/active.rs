@@ -1,13 +1,28 @@
 //! The part of a command's execution that only an active region needs.
 
 use slotward_commands::{CmdError, Expiration, KeyspaceStore, unmergeable_error};
-use slotward_keyspace::{Db, ExpiryPolicy, Locked};
+use slotward_crdt::{Change, SlotState};
+use slotward_keyspace::{Db, DbEvent, DbEvents, DbIndex, ExpiryPolicy, Locked};
+use slotward_node_base::services::regions::reads::ReadKey;
 use slotward_replication::attachment_command;
 use slotward_resp::{Args, OwnedArgs};
 
+use crate::execution::admission::Admission;
 use crate::execution::call::Exec;
 use crate::execution::context::ExecutionContext;
 use crate::execution::pipeline::{Check, Origin, Request, Stop};
+use crate::node::Node;
+
+/// A view of the locked slots that includes expired keys.
+fn stored_keys<'a>(
+    node: &Node,
+    admission: &'a Admission,
+    db: DbIndex,
+    locked: &'a mut Locked<'static>,
+) -> Db<'a> {
+    let limits = &admission.live.data.limits;
+    Db::new(node.keyspace, locked, db, admission.now, ExpiryPolicy::Ignore, limits)
+}
 
 impl ExecutionContext<'_> {
     /// Refuses a write that regions cannot merge, by name.
@@ -46,13 +61,52 @@ impl ExecutionContext<'_> {
 
     /// Has the handler report its changes, if other regions need them. Returns whether it will.
     #[inline]
-    pub(super) fn start_recording(&mut self, request: &Request<'_>) -> bool {
+    pub(super) fn start_recording(
+        &mut self,
+        request: &Request<'_>,
+        locked: &mut Locked<'static>,
+    ) -> bool {
         let admission = self.admission;
         let is_recorded = admission.records_changes && request.writes();
         if is_recorded {
             self.effects.elements.start(self.conn.db, admission.region, admission.has_merge_v2);
+            if admission.is_cut_off {
+                self.find_absent_keys(request, locked);
+            }
         }
         is_recorded
+    }
+
+    /// Rule 28 saves memory only while no deltas leave, so it costs these lookups only then.
+    #[inline(never)]
+    fn find_absent_keys(&mut self, request: &Request<'_>, locked: &mut Locked<'static>) {
+        let mut indexes = Vec::new();
+        let registry = self.node.commands.registry();
+        if registry.key_indexes(request.id, request.argv, &mut indexes).is_err() {
+            return;
+        }
+        let db = self.conn.db;
+        let view = stored_keys(self.node, self.admission, db, locked);
+        for name in indexes.into_iter().map(|index| &request.argv[index]) {
+            let key = view.key(name);
+            // A blocked command may be served without the slots of its other keys.
+            if view.holds(key.slot) && view.stored_in(db, &key).is_none() {
+                self.effects.elements.was_absent(db, name);
+            }
+        }
+    }
+
+    /// Queues the keys that a command has touched for the other regions.
+    #[inline(never)]
+    pub(super) fn report_reads(&self, events: &DbEvents, locked: &mut Locked<'static>) {
+        for (_, db, name) in events.iter().filter(|(event, ..)| *event == DbEvent::Touched) {
+            let view = stored_keys(self.node, self.admission, *db, locked);
+            let key = view.key(name);
+            if let Some(count) = view.access_count(&key) {
+                let read = ReadKey { slot: key.slot, db: db.0, name: name.to_vec(), count };
+                self.node.regions.active.reads.push(read);
+            }
+        }
     }
 
     /// Updates the metadata after a write, and adds the notes to the commands to propagate.
@@ -64,7 +118,19 @@ impl ExecutionContext<'_> {
         locked: &mut Locked<'static>,
     ) {
         let node = self.node;
-        let changes = self.effects.elements.finish();
+        if self.admission.is_cut_off {
+            for expiration in expired.iter().filter(|it| it.field_count() == 0) {
+                self.effects.elements.was_absent(expiration.db, expiration.key());
+            }
+        }
+        let mut changes = self.effects.elements.finish();
+        // A key that this command has found expired is about to be deleted tentatively.
+        changes.retain(|it| {
+            let is_revocable = |state: &SlotState| state.is_deleted_tentatively(&it.key);
+            it.change != Change::DeletedMissing
+                || !expired.is_empty()
+                || node.regions.active.metadata().read(it.slot, is_revocable) == Some(true)
+        });
         if changes.is_empty() && expired.is_empty() {
             return;
         }
@@ -76,21 +142,12 @@ impl ExecutionContext<'_> {
             self.effects.propagate(original.as_ref().map_or(argv, OwnedArgs::as_args).iter());
         }
         for expiration in expired {
-            for note in node.record_removal(expiration.db, expiration.key(), &expiration.changes())
-            {
+            for note in node.record_removal(expiration.db, expiration.key(), expiration.changes()) {
                 self.effects.propagate(note.as_args().iter());
             }
         }
         let now = self.admission.now;
-        let limits = &self.admission.live.data.limits;
-        let store = KeyspaceStore(Db::new(
-            node.keyspace,
-            locked,
-            self.conn.db,
-            now,
-            ExpiryPolicy::Ignore,
-            limits,
-        ));
+        let store = KeyspaceStore(stored_keys(node, self.admission, self.conn.db, locked));
         for in_slot in changes.chunk_by(|change, next| change.slot == next.slot) {
             let changes = in_slot.iter().map(|it| (&it.key, &it.change));
             for note in node.record_changes(in_slot[0].slot, &store, changes, now) {

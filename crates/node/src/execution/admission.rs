@@ -10,6 +10,7 @@ use slotward_config::Settings;
 use slotward_crdt::RegionId;
 use slotward_keyspace::ExpiryPolicy;
 use slotward_node_base::platform::clock;
+use slotward_node_base::services::eviction::Policy;
 use slotward_node_base::services::observe::LogThresholds;
 use slotward_node_base::services::pause::Paused;
 use slotward_node_base::services::regions::{Gate, Mode};
@@ -42,6 +43,10 @@ pub struct Admission {
     pub(crate) has_merge_v2: bool,
     /// Whether that leaves no room for commands that allocate.
     has_too_much_metadata: bool,
+    /// Whether the other regions have not acknowledged any changes for a while.
+    pub(crate) is_cut_off: bool,
+    /// Whether they are told which keys clients read.
+    pub(crate) reports_reads: bool,
     /// A follower's error reply for reads. It also applies to commands without keys.
     pub(crate) region_refusal: Option<&'static str>,
     /// The error reply for writes, if they are refused.
@@ -134,7 +139,10 @@ impl Admission {
             records_changes,
             region: membership.map_or(RegionId::FOUNDER, |own| own.id),
             has_merge_v2: membership.is_some_and(|own| own.has_v2()),
-            has_too_much_metadata: records_changes && node.has_too_much_metadata(live.maxmemory),
+            has_too_much_metadata: records_changes && node.has_too_much_metadata(&live),
+            is_cut_off: records_changes && node.is_cut_off(),
+            reports_reads: membership.is_some_and(|own| own.has_v3())
+                && live.eviction_policy.is_some_and(Policy::depends_on_reads),
             role,
             now: clock::unix_now(),
             expiry_policy: node.expiry_policy_of(role, has_lease, paused),
@@ -161,6 +169,7 @@ impl Admission {
             write_refusal: None,
             records_changes: false,
             has_too_much_metadata: false,
+            reports_reads: false,
             read_refusal: None,
             region_refusal: None,
             busy_error: None,

@@ -371,7 +371,7 @@ impl Evictor<'_> {
                 let mut command: OwnedArgs =
                     [delete_command(data.lazy_free.eviction), &key].into_iter().collect();
                 node.regions.mark_automatic(&mut command);
-                node.push_deletion(
+                node.push_eviction(
                     handle.db,
                     handle.slot,
                     command.as_args(),

@@ -19,12 +19,21 @@ use slotward_topology::SlotRanges;
 use slotward_types::{Epoch, Slot, UnixMillis, slot_of};
 
 use super::Node;
+use super::live::LiveSettings;
 
 /// Metadata may always use this much beyond `maxmemory`, or this fraction of it.
 const METADATA_BYTES_MIN: u64 = 32 << 20;
 const METADATA_DIVISOR: u64 = 4;
+/// In a cache, more of it takes the place of keys, up to this fraction of `maxmemory`.
+const DISPLACEMENT_DIVISOR: u64 = 2;
+/// Evicting a smaller key frees hardly more than its tombstone takes.
+const DISPLACED_KEY_BYTES_MIN: u64 = 256;
 /// Up to this age, metadata is about to be collected anyway.
 const HEALTHY_STABLE_AGE_MS: i64 = 5000;
+
+fn metadata_allowance(live: &LiveSettings) -> u64 {
+    METADATA_BYTES_MIN.max(live.maxmemory / METADATA_DIVISOR)
+}
 
 /// The encoded notes in some units of a log.
 fn notes_in(units: &[u8]) -> impl Iterator<Item = &[u8]> {
@@ -155,9 +164,17 @@ impl Node {
     }
 
     /// Records removals that no data command has made. Returns the commands to log with them.
-    pub fn record_removal(&self, db: DbIndex, key: &[u8], changes: &[Change]) -> Vec<OwnedArgs> {
+    pub fn record_removal(
+        &self,
+        db: DbIndex,
+        key: &[u8],
+        mut changes: Vec<Change>,
+    ) -> Vec<OwnedArgs> {
         if !self.is_active_region() {
             return Vec::new();
+        }
+        if !self.regions.active.has_v3() {
+            changes = changes.into_iter().map(Change::into_definite).collect();
         }
         let name = KeyName { db: db.0, name: key.to_vec() };
         let changes = changes.iter().map(|change| (&name, change));
@@ -177,7 +194,7 @@ impl Node {
         if !self.is_active_region() {
             return out.push(db.0, slot, command);
         }
-        let notes = self.record_removal(db, &command[1], &changes());
+        let notes = self.record_removal(db, &command[1], changes());
         out.push_transaction(
             db.0,
             slot,
@@ -185,15 +202,15 @@ impl Node {
         );
     }
 
-    /// Like [`Node::push_removal`], for a whole key.
-    pub(crate) fn push_deletion(
+    /// Like [`Node::push_removal`], for an evicted key.
+    pub(crate) fn push_eviction(
         &self,
         db: DbIndex,
         slot: Slot,
         command: Args<'_>,
         out: &mut Sequence,
     ) {
-        self.push_removal(db, slot, command, || vec![Change::Deleted], out);
+        self.push_removal(db, slot, command, || vec![Change::Evicted], out);
     }
 
     /// Drops what is left from an earlier group. Call on a master, inside a barrier action.
@@ -238,7 +255,7 @@ impl Node {
         }
     }
 
-    /// The time up to which keys are deleted in the background (rule 11).
+    /// The time up to which keys are deleted in the background.
     pub(crate) fn expiry_time(&self) -> UnixMillis {
         let now = clock::unix_now();
         if !self.is_active_region() {
@@ -247,31 +264,59 @@ impl Node {
         now.min(UnixMillis(self.regions.active.expiry_horizon.load(Ordering::Relaxed)))
     }
 
-    /// Whether a node above `maxmemory` deletes expired keys without waiting for the other region.
-    /// A cache would otherwise evict live keys for them, and a stopped slot would wait for
-    /// heartbeats that it cannot receive until they are gone.
+    /// Whether a node above `maxmemory` deletes all expired keys, whatever [`Node::may_expire_in`]
+    /// says. Before merge version 3 that is definite, so it needs a reason: a cache would evict live
+    /// keys for them, and a stopped slot would wait for heartbeats until they are gone.
     pub(crate) fn expires_early_for_memory(&self, may_evict: bool) -> bool {
-        !self.is_active_region() || may_evict || self.regions.active.status.lock().stopped > 0
+        let active = &self.regions.active;
+        !self.is_active_region() || may_evict || active.has_v3() || active.status.lock().stopped > 0
     }
 
-    /// Whether [`Node::expiry_time`] holds for this slot, which may have arrived just now.
+    /// Whether a slot's keys are deleted in the background up to this time. The TTLs of a slot that is
+    /// not confirmed may be stale. Before merge version 3, rule 11 applies too.
     pub(crate) fn may_expire_in(&self, slot: Slot, time: UnixMillis) -> bool {
-        let clock = || self.regions.active.metadata().clock(slot);
+        let active = &self.regions.active;
         !self.is_active_region()
-            || clock().is_some_and(|it| {
-                it.is_confirmed() && it.expiry_horizon(&self.regions.active.counted()) >= time
+            || active.metadata().clock(slot).is_some_and(|it| {
+                it.is_confirmed()
+                    && (active.has_v3() || it.expiry_horizon(&active.counted()) >= time)
             })
     }
 
-    /// Whether writes must be refused because metadata piles up. Evicting would not help, since
-    /// each eviction leaves a tombstone.
-    pub(crate) fn has_too_much_metadata(&self, maxmemory: u64) -> bool {
+    /// Whether metadata piles up, because another region is unreachable or cannot keep up.
+    pub(crate) fn is_cut_off(&self) -> bool {
+        let stable_at = self.regions.active.stable_at.load(Ordering::Relaxed);
+        clock::unix_now().0 - stable_at > HEALTHY_STABLE_AGE_MS
+    }
+
+    /// Evicting a key that no other region has frees its metadata too. Any other leaves a tombstone, so
+    /// without these limits the node could evict everything.
+    fn displacement_max(&self, live: &LiveSettings) -> u64 {
+        let bytes_min = self.keyspace.total_keys() * DISPLACED_KEY_BYTES_MIN;
+        if live.eviction_policy.is_none() || self.keyspace.memory_used() < bytes_min {
+            return 0;
+        }
+        live.maxmemory / DISPLACEMENT_DIVISOR
+    }
+
+    /// Decides how much metadata counts toward `maxmemory`. Call periodically.
+    pub fn update_metadata_limits(&self) {
         let active = &self.regions.active;
-        let bytes = active.metadata_bytes();
-        maxmemory > 0
-            && bytes > METADATA_BYTES_MIN.max(maxmemory / METADATA_DIVISOR)
-            && self.memory_counted() + bytes > maxmemory
-            && clock::unix_now().0 - active.stable_at.load(Ordering::Relaxed)
-                > HEALTHY_STABLE_AGE_MS
+        let live = self.live.load();
+        let displaces = self.role.load().is_master() && self.is_cut_off();
+        let displacement_max = if displaces { self.displacement_max(&live) } else { 0 };
+        active.metadata_allowance.store(metadata_allowance(&live), Ordering::Relaxed);
+        active.displacement_max.store(displacement_max, Ordering::Relaxed);
+    }
+
+    /// Whether writes must be refused because eviction cannot make room for more metadata.
+    pub(crate) fn has_too_much_metadata(&self, live: &LiveSettings) -> bool {
+        let active = &self.regions.active;
+        let excess = active.metadata_bytes().saturating_sub(metadata_allowance(live));
+        live.maxmemory > 0
+            && excess > 0
+            && excess > self.displacement_max(live)
+            && self.memory_counted() + active.uncounted_bytes() > live.maxmemory
+            && self.is_cut_off()
     }
 }

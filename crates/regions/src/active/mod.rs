@@ -153,13 +153,15 @@ pub struct Membership {
 
 impl Membership {
     /// The merge version of this build.
-    pub const MERGE_VERSION: u8 = 2;
+    pub const MERGE_VERSION: u8 = 3;
+    /// The merge version of a new group, until its nodes have been asked for theirs.
+    pub const FOUNDING_VERSION: u8 = 2;
 
     /// The state of an independent region just before another joins it.
     pub fn founding(founder: Member) -> Membership {
         Membership {
             group: founder.token,
-            merge_version: Membership::MERGE_VERSION,
+            merge_version: Membership::FOUNDING_VERSION,
             phase: Phase::Active,
             id: founder.id,
             token: founder.token,
@@ -171,6 +173,11 @@ impl Membership {
     /// Whether the group may have more than two regions, and the types of merge version 2.
     pub fn has_v2(&self) -> bool {
         self.merge_version >= 2
+    }
+
+    /// Whether expiry and eviction are tentative deletions, and regions report their reads.
+    pub fn has_v3(&self) -> bool {
+        self.merge_version >= 3
     }
 
     /// What this region's metadata is marked with.

@@ -1,4 +1,4 @@
-//! The writes of a region's clients, and its background expiry.
+//! The writes of a region's clients, and its expiry and eviction.
 
 use std::rc::Rc;
 
@@ -21,6 +21,8 @@ pub(super) struct Transaction<'w> {
     pub(super) region: usize,
     pub(super) key: KeyName,
     notes: Vec<Note>,
+    /// Whether the command has found the key's last member expired.
+    has_expired: bool,
 }
 
 /// What happens to an element or, without a name, to the whole key.
@@ -55,7 +57,7 @@ impl Transaction<'_> {
             let number = match *action {
                 Action::Assign(number, _) => Some(number).filter(|number| number.is_finite()),
                 Action::Add(number) => Some(self.number(name).unwrap_or(0.0) + number),
-                Action::Remove => None,
+                Action::Remove | Action::Expire | Action::Evict => None,
             };
             self.data_mut().set(&key, name, number.map(|number| encode(name.kind, number)));
         }
@@ -98,6 +100,57 @@ impl Transaction<'_> {
         self.run(&[Change::Deleted], &[(None, Action::Remove)]);
     }
 
+    /// Expires or evicts a key, or expires one of its members.
+    pub(super) fn delete_tentatively(&mut self, member: Option<Name>, mut action: Action) {
+        let expiry = member.as_ref().and_then(Name::partner).unwrap_or(Name::EXPIRY);
+        let mut change = match (&member, action) {
+            (Some(name), _) => Change::MemberExpired(name.clone()),
+            (None, Action::Evict) => Change::Evicted,
+            (None, _) => Change::Expired,
+        };
+        if !self.world.plan.has_v3 {
+            change = change.into_definite();
+        }
+        if !self.world.plan.has_v3 || self.must_outlast_copy(&expiry, action) {
+            action = Action::Remove;
+        }
+        let mut actions = vec![(member.clone(), action)];
+        actions.extend(member.map(|_| (Some(expiry), action)));
+        self.run(&[change], &actions);
+    }
+
+    /// Rule 26: whether a copy would take back what a client has written since a loss.
+    fn must_outlast_copy(&self, expiry: &Name, action: Action) -> bool {
+        let shard = &self.world.shards[self.region];
+        let writes = &self.world.writes;
+        let Some(written) = shard.clock().written_before_resume() else { return false };
+        let is_recent = |id: &usize| {
+            let version = shard.knowledge.version(writes, *id);
+            writes[*id].key == self.key && version.region == shard.id && version.time > written
+        };
+        if action == Action::Evict {
+            return (0..writes.len())
+                .any(|id| shard.knowledge.known.contains(id) && is_recent(&id));
+        }
+        let live = shard.knowledge.live(writes);
+        live.into_iter().filter(is_recent).any(|id| writes[id].name.as_ref() == Some(expiry))
+    }
+
+    /// `DEL` of a key that does not exist.
+    fn delete_missing(&mut self) {
+        let metadata = &self.world.shards[self.region].metadata;
+        if metadata.read(SLOT, |state| state.is_deleted_tentatively(&self.key)) == Some(true) {
+            self.run(&[Change::DeletedMissing], &[(None, Action::Remove)]);
+        }
+    }
+
+    /// Expires a member. The last one takes its key with it.
+    pub(super) fn expire_member(&mut self, name: Name) {
+        let is_last = self.data().count(&self.key, 2) == 1;
+        self.has_expired = is_last;
+        self.delete_tentatively(Some(name).filter(|_| !is_last), Action::Expire);
+    }
+
     pub(super) fn assign(&mut self, name: Name, number: f64, precedence: Precedence) {
         let change = Change::Assigned(name.clone(), precedence);
         self.run(&[change], &[(Some(name), Action::Assign(number, precedence))]);
@@ -117,7 +170,7 @@ impl Transaction<'_> {
 
 impl World {
     fn begin(&mut self, region: usize, key: KeyName) -> Transaction<'_> {
-        Transaction { world: self, region, key, notes: Vec::new() }
+        Transaction { world: self, region, key, notes: Vec::new(), has_expired: false }
     }
 
     fn expired_at(&self, region: usize, key: &KeyName, now: UnixMillis) -> Option<f64> {
@@ -127,7 +180,8 @@ impl World {
     pub(super) fn run_command(&mut self, region: usize) {
         let now = self.time_in(region);
         let key = keys()[self.random.below(2) as usize].clone();
-        let is_expired = self.expired_at(region, &key, now).is_some();
+        let has_metadata = !self.shards[region].metadata.is_empty();
+        let is_expired = has_metadata && self.expired_at(region, &key, now).is_some();
         let always_ttl = self.plan.always_ttl;
         let has_ttl = always_ttl || self.random.chance(400);
         let command = self.random.below(self.plan.commands_per_deletion);
@@ -136,16 +190,20 @@ impl World {
         let mut transaction = self.begin(region, key);
         let expiry = if has_ttl { transaction.any_time() } else { f64::INFINITY };
         if is_expired {
-            transaction.delete();
+            transaction.delete_tentatively(None, Action::Expire);
         }
         let kind = transaction.kind();
+        if kind.is_none() && command != 1 {
+            transaction.record(&[Change::Created]);
+        }
         match command {
             0 => transaction.replace(new_kind, expiry),
             1 if kind.is_some() => transaction.delete(),
+            1 => transaction.delete_missing(),
             2 if kind.is_some() => transaction.assign(Name::EXPIRY, expiry, Precedence::Latest),
             _ => {
                 transaction.change(kind.unwrap_or(new_kind));
-                if transaction.kind().is_none() {
+                if transaction.kind().is_none() && !transaction.has_expired {
                     transaction.remove(&[Name::EXPIRY]);
                 } else if always_ttl && kind.is_none() {
                     transaction.assign(Name::EXPIRY, expiry, Precedence::Latest);
@@ -155,8 +213,40 @@ impl World {
         transaction.commit();
     }
 
-    /// Deletes the keys whose TTL no region can still have extended in time.
+    pub(super) fn evict(&mut self, region: usize) {
+        let key = keys()[self.random.below(2) as usize].clone();
+        let mut transaction = self.begin(region, key);
+        if transaction.kind().is_some() {
+            transaction.delete_tentatively(None, Action::Evict);
+            transaction.commit();
+        }
+    }
+
     pub(super) fn expire(&mut self, region: usize) -> Result<(), String> {
+        if !self.plan.has_v3 {
+            return self.expire_behind_horizon(region);
+        }
+        // By the slowest clock, and not always at once.
+        let now = (0..self.shards.len()).map(|region| self.time_in(region).0).min();
+        let has_passed = |at: f64| Some(at as i64) < now;
+        let data = self.shards[region].data.clone();
+        for (key, name) in data.elements.keys().filter(|(_, name)| name.kind.is_expiry()) {
+            if self.shards[region].data.number(key, name).is_some_and(has_passed)
+                && self.random.chance(300)
+            {
+                let mut transaction = self.begin(region, key.clone());
+                match name.partner() {
+                    Some(member) => transaction.expire_member(member),
+                    None => transaction.delete_tentatively(None, Action::Expire),
+                }
+                transaction.commit();
+            }
+        }
+        Ok(())
+    }
+
+    /// Rule 11: deletes the keys whose TTL no region can still have extended in time.
+    fn expire_behind_horizon(&mut self, region: usize) -> Result<(), String> {
         let horizon = self.shards[region].clock().expiry_horizon(&self.shards[region].counted);
         for key in keys() {
             let now = horizon.min(self.time_in(region));

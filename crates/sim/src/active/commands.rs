@@ -114,7 +114,7 @@ impl Transaction<'_> {
         let name = self.any_name(kind);
         let expiry = name.partner().expect("members can have TTLs");
         if self.number(&expiry).is_some_and(|at| at < self.world.time_in(self.region).0 as f64) {
-            return self.remove(&[name]);
+            return self.expire_member(name);
         }
         let exists = self.number(&name).is_some();
         match self.world.random.below(12) {

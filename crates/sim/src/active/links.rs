@@ -4,11 +4,12 @@ use std::collections::{BTreeSet, VecDeque};
 use std::rc::Rc;
 
 use slotward_crdt::{
-    Batch, Delta, LinkId, Name, Precedence, Sender, Store, Subscription, Timestamp, Version,
+    Batch, Delta, LinkId, MergeOptions, Name, Precedence, Sender, Store, Subscription, Timestamp,
+    Version,
 };
 
 use super::clients::keys;
-use super::repairs::Repairs;
+use super::repairs::{self, Repairs};
 use super::shard::{SLOT, slots};
 use super::spec::{Action, Knowledge, Write};
 use super::{Report, World};
@@ -137,7 +138,7 @@ impl World {
             {
                 // A node that is out of memory skips a delta.
                 let is_applied =
-                    !self.random.chance(10) && self.merge(link.target, delta, theirs)?;
+                    !self.random.chance(10) && self.merge(link.target, delta, theirs, report)?;
                 self.shards[link.target].receivers[link.source].on_delta(SLOT, is_applied);
                 report.merges += u64::from(is_applied);
                 report.copies += u64::from(is_applied && delta.is_copy());
@@ -153,14 +154,21 @@ impl World {
     }
 
     /// Merges a delta, and compares the result with the specification.
-    fn merge(&mut self, region: usize, delta: &Delta, theirs: &Knowledge) -> Result<bool, String> {
+    fn merge(
+        &mut self,
+        region: usize,
+        delta: &Delta,
+        theirs: &Knowledge,
+        report: &mut Report,
+    ) -> Result<bool, String> {
         let now = Timestamp::at(self.time_in(region));
         let shard = &mut self.shards[region];
         let before = shard.clock();
         let loss = shard.recovery.loss(SLOT, &before, &shard.counted);
+        let options = MergeOptions { now, has_v3: self.plan.has_v3, restored_len_max: usize::MAX };
         let mut edits = Vec::new();
         let emit = &mut |edit| edits.push(edit);
-        let merged = shard.metadata.merge(delta, &*shard.data, loss, now, emit);
+        let merged = shard.metadata.merge(delta, &*shard.data, loss, options, emit);
         let Some(merged) = merged.map_err(|error| error.to_string())? else { return Ok(false) };
         if merged.notes.is_empty() {
             return Ok(true);
@@ -171,11 +179,15 @@ impl World {
         edits.into_iter().for_each(|edit| Rc::make_mut(&mut shard.data).apply(edit));
         merged.notes.iter().for_each(|note| shard.metadata.apply(note));
 
+        let version = Version { time: shard.clock().vector[shard.id], region: shard.id };
+        for address in &merged.restored {
+            repairs::restore(&mut self.writes, &mut shard.knowledge, theirs, address, version)?;
+            report.restorations += 1;
+        }
         let own = shard.knowledge.clone();
         let mut knowledge = Knowledge::clone(&own);
         knowledge.merge(theirs);
 
-        let version = Version { time: shard.clock().vector[shard.id], region: shard.id };
         let stable = shard.clock().progress.stable;
         let recent = match loss {
             Some(loss) => {
@@ -207,10 +219,14 @@ impl World {
             is_copy: delta.is_copy(),
             version,
         };
+        merged.discarded.iter().try_for_each(|address| repairs.discard(address))?;
         keys().iter().for_each(|key| repairs.unite_sketches(key));
         repairs.merged.resolve(repairs.writes);
         repairs.merged.repeated.extend(recent.into_iter().map(|id| (id, version)));
         repairs.restore_parents();
+        if self.plan.has_v3 && !delta.is_copy() {
+            keys().iter().for_each(|key| repairs.bound_ttl(key));
+        }
         repairs.follow_ttls(&shard.data)?;
         let lacks_ttl =
             |key| shard.data.kind(key).is_some() && shard.data.value(key, &Name::EXPIRY).is_none();
@@ -221,6 +237,9 @@ impl World {
         knowledge.check(&self.writes, &shard.data)?;
         shard.knowledge = Rc::new(knowledge);
         shard.append(merged.notes);
+        if self.plan.is_standby {
+            self.check_standby(region, &own, theirs)?;
+        }
         Ok(true)
     }
 
@@ -237,6 +256,7 @@ impl World {
         let is_recent =
             |id: &usize| shard.knowledge.known.contains(*id) && !copy.known.contains(*id);
         let recent: Vec<usize> = (0..self.writes.len()).filter(is_recent).collect();
+        let revoked = merged.revoke_removals(copy);
         for id in copy.live(&self.writes) {
             let write = &self.writes[id];
             let version = copy.version(&self.writes, id);
@@ -247,11 +267,15 @@ impl World {
                 _ => None,
             };
             let precedes = version.region == shard.id
+                || revoked.contains(&id)
                 || (version.time <= acknowledged && is_in_later_run != Some(true));
             let is_sketch =
                 |write: &Write| matches!(write.action, Action::Assign(_, Precedence::Union));
-            let removes =
-                |other: &Write| other.overwrites(write) && !(is_sketch(other) && is_sketch(write));
+            let removes = |other: &Write| {
+                other.overwrites(write)
+                    && !other.action.is_tentative()
+                    && !(is_sketch(other) && is_sketch(write))
+            };
             if precedes && recent.iter().any(|other| removes(&self.writes[*other])) {
                 merged.removed.insert(id);
             }

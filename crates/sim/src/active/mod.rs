@@ -1,8 +1,8 @@
 //! Active-active replication of one slot in two to five regions.
 //!
 //! Regions join a founder that has data, and write from their first moment. Links stall and break,
-//! masters fail over, slots move, shards restart from old files or none, clocks are wrong, and
-//! regions are removed and join again.
+//! keys expire and are evicted, masters fail over, slots move, shards restart from old files or none,
+//! clocks are wrong, and regions are removed and join again.
 //!
 //! Each merge is compared with the specification. At the end, all regions must
 //! have identical data and no records.
@@ -15,6 +15,7 @@ mod members;
 mod repairs;
 mod shard;
 mod spec;
+mod standby;
 
 use slotward_crdt::{CLOCK_SKEW_MS_MAX, Kind, RegionId, Timestamp};
 use slotward_types::UnixMillis;
@@ -49,6 +50,7 @@ pub struct Report {
     commands_in_recovery: u64,
     merges: u64,
     copies: u64,
+    restorations: u64,
     failovers: u64,
     moves: u64,
     losses: u64,
@@ -59,12 +61,17 @@ pub struct Report {
 /// What a run consists of. Rates are per mille and step.
 struct Plan {
     steps: u64,
+    /// Whether all regions have merge version 3.
+    has_v3: bool,
+    /// Whether only the founder has clients.
+    is_standby: bool,
     /// Whether every key has a TTL, as with sessions or rate limiters.
     always_ttl: bool,
     /// The types of new keys.
     kinds: Vec<Kind>,
     commands_per_deletion: u64,
     commands: u64,
+    evictions: u64,
     failovers: u64,
     moves: u64,
     losses: u64,
@@ -98,16 +105,21 @@ impl World {
         let mut random = Random::new(seed);
         let mut seats = vec![Seat::Live(0); random.one_of(&[2, 2, 3, 3, 3, 4])];
         seats.extend(random.chance(400).then_some(Seat::Vacant));
+        let has_v3 = random.chance(800);
+        let is_standby = has_v3 && random.chance(250);
         let plan = Plan {
             steps: 200 + random.below(500),
+            has_v3,
+            is_standby,
             always_ttl: random.chance(300),
             kinds: (0..=random.below(4)).map(|_| random.one_of(&KINDS)).collect(),
             commands_per_deletion: random.one_of(&[12, 12, 60]),
             commands: 30 + random.below(350),
+            evictions: random.one_of(&[0, 0, 10, 50]),
             failovers: random.one_of(&[0, 4, 15]),
             moves: random.one_of(&[0, 0, 30]),
-            losses: random.one_of(&[0, 0, 6, 25]),
-            membership_changes: random.one_of(&[0, 6, 25]),
+            losses: if is_standby { 0 } else { random.one_of(&[0, 0, 6, 25]) },
+            membership_changes: if is_standby { 0 } else { random.one_of(&[0, 6, 25]) },
         };
         World {
             wrong_clock: (plan.losses + plan.membership_changes == 0 && random.chance(30))
@@ -144,7 +156,12 @@ impl World {
             self.shards[region].saved = self.shards[region].replicated;
         }
         for _ in 0..self.plan.steps {
-            let region = self.any_member();
+            if self.random.chance(self.plan.evictions) {
+                let region = self.any_member();
+                self.evict(region);
+            }
+            let region =
+                if self.plan.is_standby { RegionId::FOUNDER.index() } else { self.any_member() };
             if self.random.chance(self.plan.commands) {
                 report.commands += 1;
                 report.commands_in_recovery +=
@@ -206,8 +223,12 @@ impl World {
 
     fn change_master(&mut self, region: usize, len: usize, may_lack_data: bool) {
         self.shards[region].skew = self.random.below(SKEW_MAX) as i64;
-        let now = Timestamp::at(self.time_in(region));
-        self.shards[region].change_master(len, may_lack_data, now);
+        let now = self.time_in(region);
+        // The host's clock is ahead until the master has heard from another region.
+        let error = if self.random.chance(50) { WRONG_CLOCK_MS } else { 0 };
+        let shard = &mut self.shards[region];
+        shard.change_master(len, may_lack_data, Timestamp::at(UnixMillis(now.0 + error)));
+        shard.apply(shard.metadata.correct_start(&slots(), Timestamp::at(now)));
     }
 
     fn inject_fault(&mut self, report: &mut Report) {
@@ -317,7 +338,8 @@ mod tests {
         let mut report = Report::default();
         (0..300).try_for_each(|seed| run(seed, &mut report)).unwrap();
         let Report { commands_in_recovery, copies, moves, losses, removals, joins, .. } = report;
-        let counts = [commands_in_recovery, copies, moves, losses, removals, joins];
+        let counts =
+            [commands_in_recovery, copies, report.restorations, moves, losses, removals, joins];
         assert!(counts.iter().all(|count| *count > 10), "{report:?}");
     }
 

@@ -1,10 +1,47 @@
 //! The specification of the writes that a merge makes by itself.
 
+use std::collections::BTreeSet;
+use std::rc::Rc;
+
 use slotward_crdt::{KeyName, Kind, Name, Precedence, Store, Version};
 
 use super::clients::keys;
 use super::data::{Data, OBJECT, union};
 use super::spec::{Action, Knowledge, Write};
+
+/// Whether a side has a tentative removal in this key.
+fn has_tentative_removal(writes: &[Write], side: &Knowledge, key: &KeyName) -> bool {
+    let mut known = writes.iter().enumerate().filter(|(id, _)| side.known.contains(*id));
+    known.any(|(_, write)| write.key == *key && write.action.is_tentative())
+}
+
+/// Rule 25: the local region writes a key or member again, which the other one has removed tentatively.
+pub(super) fn restore(
+    writes: &mut Vec<Write>,
+    own: &mut Rc<Knowledge>,
+    theirs: &Knowledge,
+    address @ (key, _): &(KeyName, Name),
+    version: Version,
+) -> Result<(), String> {
+    let live = own.live_in(writes, address);
+    if !has_tentative_removal(writes, theirs, key)
+        || !live.iter().any(|id| writes[*id].version.region == version.region)
+    {
+        return Err("data was restored without a reason".to_owned());
+    }
+    let values = own.values(writes);
+    for name in BTreeSet::from_iter(live.into_iter().filter_map(|id| writes[id].name.clone())) {
+        let value = values[&(key.clone(), name.clone())];
+        if value.is_finite() {
+            let precedence =
+                if name.kind.is_expiry() { Precedence::Latest } else { Precedence::Restored };
+            let action = Action::Assign(value, precedence);
+            let write = Write { key: key.clone(), name: Some(name), action, version };
+            Rc::make_mut(own).add(writes, write);
+        }
+    }
+    Ok(())
+}
 
 pub(super) struct Repairs<'a> {
     pub(super) writes: &'a mut Vec<Write>,
@@ -27,6 +64,42 @@ impl Repairs<'_> {
             self.writes[*id].key == *key && self.writes[*id].name.as_ref() == Some(name)
         });
         ids
+    }
+
+    /// Rule 25: removes what a tentative removal on one side has left of a key or member.
+    pub(super) fn discard(&mut self, address @ (key, _): &(KeyName, Name)) -> Result<(), String> {
+        let has_removed = |side: &&Knowledge| {
+            side.live_in(self.writes, address).is_empty()
+                && has_tentative_removal(self.writes, side, key)
+        };
+        if !self.sides.iter().any(has_removed) {
+            return Err("data was discarded without a reason".to_owned());
+        }
+        for id in self.merged.live_in(self.writes, address) {
+            self.merged.removed.insert(id);
+        }
+        Ok(())
+    }
+
+    /// Rule 27: a string that only one side has keeps the TTL that it was given there, or a shorter one.
+    pub(super) fn bound_ttl(&mut self, key: &KeyName) {
+        let is_assigned = |id: &usize| matches!(self.writes[*id].action, Action::Assign(_, precedence) if precedence != Precedence::Union);
+        let Some(string) = self.live(key, &Name::STRING).into_iter().find(is_assigned) else {
+            return;
+        };
+        let origins = Vec::from_iter(self.sides.into_iter().filter(|it| it.known.contains(string)));
+        let [origin] = origins[..] else { return };
+        let is_given = |id: &usize| {
+            self.writes[*id].name == Some(Name::EXPIRY)
+                && origin.version(self.writes, *id) >= origin.version(self.writes, string)
+        };
+        let address = (key.clone(), Name::EXPIRY);
+        let given = origin.live_in(self.writes, &address).into_iter().find(is_given);
+        if let Some(Action::Assign(at, _)) = given.map(|id| self.writes[id].action)
+            && self.merged.values(self.writes).get(&address).is_some_and(|merged| *merged > at)
+        {
+            self.write(key, Name::EXPIRY, Action::Assign(at, Precedence::Restored));
+        }
     }
 
     /// Rule 23: concurrent HyperLogLogs are replaced by their union, unless one contains the other.
@@ -88,7 +161,7 @@ impl Repairs<'_> {
             };
             Some((key.clone(), expiry))
         });
-        for (key, name) in std::collections::BTreeSet::from_iter(of_keys.chain(of_members)) {
+        for (key, name) in BTreeSet::from_iter(of_keys.chain(of_members)) {
             let wanted = expected.get(&(key.clone(), name.clone())).copied();
             let found = data.number(&key, &name);
             let before = self.sides.map(|side| side.expiry(self.writes, &key, &name));

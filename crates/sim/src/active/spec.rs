@@ -11,13 +11,23 @@ use super::clients::keys;
 use super::data::{Data, OBJECT, decode};
 
 /// Scores are summed in another order here.
-const TOLERANCE: f64 = 1e-6;
+pub(super) const TOLERANCE: f64 = 1e-6;
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(super) enum Action {
     Assign(f64, Precedence),
     Add(f64),
     Remove,
+    /// A tentative removal.
+    Expire,
+    /// A tentative removal, too.
+    Evict,
+}
+
+impl Action {
+    pub(super) fn is_tentative(self) -> bool {
+        matches!(self, Action::Expire | Action::Evict)
+    }
 }
 
 #[derive(Debug, Clone)]
@@ -52,6 +62,10 @@ impl WriteSet {
         self.0[id / 64] |= 1 << (id % 64);
     }
 
+    fn remove(&mut self, id: usize) {
+        self.0[id / 64] &= !(1 << (id % 64));
+    }
+
     fn merge(&mut self, other: &WriteSet) {
         self.0.resize(self.0.len().max(other.0.len()), 0);
         self.0.iter_mut().zip(&other.0).for_each(|(own, other)| *own |= other);
@@ -65,6 +79,8 @@ pub(super) struct Knowledge {
     pub(super) removed: WriteSet,
     /// The new versions of writes that were repeated on a copy.
     pub(super) repeated: BTreeMap<usize, Version>,
+    /// The writes that the region has removed tentatively.
+    revocable: Vec<usize>,
 }
 
 impl Knowledge {
@@ -88,7 +104,7 @@ impl Knowledge {
                 word &= word - 1;
             }
         }
-        live.retain(|id| writes[*id].action != Action::Remove);
+        live.retain(|id| matches!(writes[*id].action, Action::Assign(..) | Action::Add(_)));
         live
     }
 
@@ -96,10 +112,35 @@ impl Knowledge {
         for id in self.live(writes) {
             if write.overwrites(&writes[id]) {
                 self.removed.insert(id);
+                self.revocable.extend(write.action.is_tentative().then_some(id));
             }
         }
         self.known.insert(writes.len());
         writes.push(write);
+    }
+
+    /// Rule 26: takes back the tentative removals of writes that still count in a copy.
+    /// Returns the writes that count again.
+    pub(super) fn revoke_removals(&mut self, copy: &Knowledge) -> Vec<usize> {
+        let mut revoked = Vec::new();
+        for id in std::mem::take(&mut self.revocable) {
+            if copy.known.contains(id) && !copy.removed.contains(id) {
+                self.removed.remove(id);
+                revoked.push(id);
+            }
+        }
+        revoked
+    }
+
+    /// The writes that count in a key or member, which is given by the name of its expiry time.
+    pub(super) fn live_in(&self, writes: &[Write], (key, expiry): &(KeyName, Name)) -> Vec<usize> {
+        let member = expiry.partner();
+        let mut ids = self.live(writes);
+        ids.retain(|id| {
+            let Write { key: written, name, .. } = &writes[*id];
+            written == key && (member.is_none() || *name == member || name.as_ref() == Some(expiry))
+        });
+        ids
     }
 
     /// Rule 19: removes the first side's key or member if it had expired before the second wrote any
@@ -107,18 +148,12 @@ impl Knowledge {
     pub(super) fn remove_outlived(
         &mut self,
         writes: &[Write],
-        (key, expiry): &(KeyName, Name),
+        address @ (_, expiry): &(KeyName, Name),
         sides: &[(&Knowledge, &Knowledge)],
         is_removed: bool,
     ) -> Result<(), String> {
-        let member = expiry.partner();
         let is_expiry = |id: &usize| writes[*id].name.as_ref() == Some(expiry);
-        let of_key = |side: &Knowledge| {
-            let mut ids = side.live(writes);
-            ids.retain(|id| writes[*id].key == *key);
-            ids.retain(|id| member.is_none() || writes[*id].name == member || is_expiry(id));
-            ids
-        };
+        let of_key = |side: &Knowledge| side.live_in(writes, address);
 
         for (old, new) in sides {
             let expired = of_key(old);
@@ -156,7 +191,7 @@ impl Knowledge {
                 _ if kind(id).is_some_and(Kind::is_expiry) => value,
                 Precedence::Highest => value,
                 Precedence::Lowest => -value,
-                Precedence::Latest | Precedence::Union => 0.0,
+                Precedence::Latest | Precedence::Union | Precedence::Restored => 0.0,
             };
             Some((precedence, by_value, self.version(writes, id)))
         };

@@ -141,6 +141,7 @@ impl PubSub {
             let event = match db_event {
                 DbEvent::Missed if !is_read || last_missed.as_ref() == Some(&key) => continue,
                 DbEvent::Missed => (EventClass::KEY_MISS, "keymiss"),
+                DbEvent::Touched => continue,
                 DbEvent::Added => (EventClass::NEW, "new"),
                 DbEvent::Overwritten => (EventClass::OVERWRITTEN, "overwritten"),
                 DbEvent::TypeChanged => (EventClass::TYPE_CHANGED, "type_changed"),

@@ -10,6 +10,7 @@ use slotward_regions::active::{ActiveMaster, Membership, Roster};
 use slotward_types::UnixMillis;
 
 use super::outbox::Outbox;
+use super::reads::Reads;
 
 /// The RDB auxiliary field with a note. It occurs once per note.
 pub const NOTE_AUX: &str = "slotward-crdt";
@@ -26,7 +27,8 @@ pub struct ActiveState {
     metadata: OnceLock<Metadata>,
     /// The latest time that the other region would accept, in Unix milliseconds (rule 15).
     pub time_limit: AtomicI64,
-    /// The earliest expiry horizon of the slots that are neither stopped nor unconfirmed.
+    /// The time up to which keys expire in the background: that of the slowest region's clock. Before
+    /// merge version 3, the earliest expiry horizon of the slots that are neither stopped nor unconfirmed.
     pub expiry_horizon: AtomicI64,
     /// The earliest heartbeat of each region in any of the master's slots, in Unix milliseconds.
     pub heard_at: [AtomicI64; REGIONS_MAX],
@@ -46,6 +48,12 @@ pub struct ActiveState {
     pub outboxes: [Outbox; REGIONS_MAX],
     /// Published messages that another region did not get.
     pub messages_dropped: AtomicU64,
+    /// The keys that the other regions must not take for unused.
+    pub reads: Reads,
+    /// The size beyond which metadata takes the place of keys in a cache.
+    pub metadata_allowance: AtomicU64,
+    /// How much of it may do so at the moment.
+    pub displacement_max: AtomicU64,
 }
 
 impl ActiveState {
@@ -57,6 +65,11 @@ impl ActiveState {
     /// See [`Membership::counted`].
     pub fn counted(&self) -> Vec<RegionId> {
         self.membership.load().as_deref().map(Membership::counted).unwrap_or_default()
+    }
+
+    /// See [`Membership::has_v3`].
+    pub fn has_v3(&self) -> bool {
+        self.membership.load().as_deref().is_some_and(Membership::has_v3)
     }
 
     /// The metadata of recent changes.
@@ -73,6 +86,20 @@ impl ActiveState {
     #[inline]
     pub fn metadata_bytes(&self) -> u64 {
         self.metadata.get().map_or(0, Metadata::bytes)
+    }
+
+    /// The part of that memory for which no keys are evicted.
+    #[inline]
+    pub fn uncounted_bytes(&self) -> u64 {
+        let Some(bytes) = self.metadata.get().map(Metadata::bytes) else { return 0 };
+        bytes - self.displacing_part(bytes)
+    }
+
+    /// The part of this much metadata that takes the place of keys.
+    #[inline]
+    pub fn displacing_part(&self, bytes: u64) -> u64 {
+        let excess = bytes.saturating_sub(self.metadata_allowance.load(Ordering::Relaxed));
+        excess.min(self.displacement_max.load(Ordering::Relaxed))
     }
 
     /// The timestamp for a write or a heartbeat. Timestamps never go back, so a clock that jumped

@@ -6,6 +6,7 @@ pub mod active;
 pub mod backlog;
 pub mod log;
 pub mod outbox;
+pub mod reads;
 pub mod segments;
 
 use std::collections::BTreeMap;
@@ -284,6 +285,6 @@ impl RegionState {
     /// larger than its key.
     #[inline]
     pub fn uncounted_bytes(&self) -> u64 {
-        self.active.metadata_bytes()
+        self.active.uncounted_bytes()
     }
 }

@@ -54,7 +54,7 @@ impl ExecutionContext<'_> {
         self.conn.pin_role_in_slot(self.admission.role);
         // Only reads get a limit. A write must not lose its reply, so its handler checks the size first.
         self.limit_reply(!request.writes());
-        let is_recorded = self.start_recording(request);
+        let is_recorded = self.start_recording(request, locked);
 
         let (outcome, observed) = self.call_handler(handler, request, locked);
         let Observed { expired, events, hits, misses } = observed;
@@ -66,6 +66,9 @@ impl ExecutionContext<'_> {
             }
             self.worker.stats.hits.add(hits.into());
             self.worker.stats.misses.add(misses.into());
+        }
+        if self.admission.reports_reads {
+            self.report_reads(&events, locked);
         }
         if !self.admission.live.data.notify.is_none() {
             self.notify(request, &expired, events);
@@ -117,7 +120,7 @@ impl ExecutionContext<'_> {
         if !request.writes() {
             db.allow_hidden_members();
         }
-        if settings.notify.intersects(EventClass::IMPLICIT) {
+        if settings.notify.intersects(EventClass::IMPLICIT) || admission.reports_reads {
             db.enable_events();
         }
         if let Some((buffer, capacity)) = self.conn.large_request.as_deref() {

@@ -1,0 +1,36 @@
+//! Tells the other regions which keys clients read, so that no region evicts them as unused. These
+//! are hints: they are neither logged nor repeated.
+
+use slotward_keyspace::{Db, DbIndex, ExpiryPolicy, Locked};
+use slotward_node::execution::worker::Worker;
+use slotward_node_base::platform::clock;
+use slotward_node_base::services::regions::reads::ReadKey;
+use tokio::task::yield_now;
+
+const KEYS_PER_YIELD: usize = 512;
+
+/// Counts another region's reads as accesses. A key whose slot is locked is skipped.
+pub(super) async fn apply(worker: &Worker, keys: &[ReadKey]) {
+    for slice in keys.chunks(KEYS_PER_YIELD) {
+        touch(worker, slice);
+        yield_now().await;
+    }
+}
+
+fn touch(worker: &Worker, keys: &[ReadKey]) {
+    let _barrier = worker.participant.enter();
+    let node = &worker.node;
+    let keyspace = node.keyspace;
+    let limits = &node.live.load().data.limits;
+    let now = clock::unix_now();
+    for read in keys.iter().filter(|read| read.db < keyspace.databases()) {
+        let key = keyspace.key(&read.name);
+        let Some(guard) = keyspace.try_lock(key.slot) else { continue };
+        let mut locked = Locked::from(guard);
+        let mut db =
+            Db::new(keyspace, &mut locked, DbIndex(read.db), now, ExpiryPolicy::Ignore, limits);
+        if let Some(own) = db.access_count(&key) {
+            db.restore_access(&key, Some(0), Some(own.max(read.count)));
+        }
+    }
+}
