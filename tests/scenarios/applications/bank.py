@@ -5,11 +5,19 @@ from .base import Application, Service
 BRANCHES = 16
 ACCOUNTS = 8
 OPENING_BALANCE = 1000
-# Between its two writes, a slow transfer reads an account many times, and computes a risk score.
+# Between its two writes, a slow transfer reads an account many times, and computes a risk score. On a busy machine
+# it gives up after half a second: the other clients wait for it, and that wait is the application's own doing.
 TRANSFER = """redis.call('HINCRBY', KEYS[1], 'balance', -ARGV[1])
-              for _ = 1, tonumber(ARGV[2]) do redis.call('HGET', KEYS[2], 'balance') end
-              local risk = 0
-              for n = 1, 100 * ARGV[2] do risk = risk + n end
+              local function now() local time = redis.call('TIME') return time[1] + time[2] / 1e6 end
+              local deadline, risk = now() + 0.5, 0
+              for read = 1, tonumber(ARGV[2]) do
+                  if read % 1000 == 0 and now() > deadline then break end
+                  redis.call('HGET', KEYS[2], 'balance')
+              end
+              for _ = 1, ARGV[2] / 1000 do
+                  if now() > deadline then break end
+                  for n = 1, 100000 do risk = risk + n end
+              end
               return redis.call('HINCRBY', KEYS[2], 'balance', ARGV[1])"""
 LIBRARY = f"#!lua name=bank\nredis.register_function('transfer', function(KEYS, ARGV) {TRANSFER} end)"
 SLOW_READS = 80_000
