@@ -281,9 +281,11 @@ fn bitfield(call: &mut Call<'_>) -> Result<(), CmdError> {
         return read_all(call, &key, &ops);
     }
     let writes = ops.iter().filter(|op| op.action != Action::Get);
-    let needed = writes.map(Op::bytes_needed).max().unwrap_or(0);
+    let needed = writes.clone().map(Op::bytes_needed).max().unwrap_or(0);
     let len = call.db.stored_string(&key).map_or(0, |value| value.len());
     check_growth(call, len, needed)?;
+    // The lookup above also finds a string that has expired.
+    let mut creates = call.effects.elements.are_tracked() && call.db.kind(&key).is_none();
     let (replies, changes) = call.db.string_edit(&key, |bytes| {
         let grows = bytes.len() < needed;
         pad_to(bytes, needed);
@@ -295,7 +297,10 @@ fn bitfield(call: &mut Call<'_>) -> Result<(), CmdError> {
     })?;
     if changes > 0 {
         call.effects.add_changes(changes as u64);
-        call.effects.elements.edited(&key);
+        for op in writes {
+            let bits = op.bit_offset..op.bit_offset + op.field_type.bits;
+            call.effects.elements.patched(&key, bits, std::mem::take(&mut creates));
+        }
         call.notify(EventClass::STRING, "setbit", key.bytes);
     }
     call.reply.array(replies.len());

@@ -146,8 +146,8 @@ fn setbit(call: &mut Call<'_>) -> Result<(), CmdError> {
         call.reply.integer(i64::from(on));
         return Ok(());
     }
-    let old_len = found.map_or(0, |value| value.len());
-    check_growth(call, old_len, byte + 1)?;
+    let old_len = found.map(|value| value.len());
+    check_growth(call, old_len.unwrap_or(0), byte + 1)?;
     let was_on = call.db.string_edit(&key, |bytes| {
         pad_to(bytes, byte + 1);
         let was_on = bytes[byte] & mask != 0;
@@ -156,7 +156,7 @@ fn setbit(call: &mut Call<'_>) -> Result<(), CmdError> {
     })?;
     call.effects.add_changes(1);
     call.reply.integer(i64::from(was_on));
-    call.effects.elements.edited(&key);
+    call.effects.elements.patched(&key, offset..offset + 1, old_len.is_none());
     call.notify(EventClass::STRING, "setbit", key.bytes);
     Ok(())
 }

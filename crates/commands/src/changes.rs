@@ -132,6 +132,12 @@ impl Changes {
         self.report(key, || Change::EDITED);
     }
 
+    /// These bits of a string were written. `creates` is whether the key was missing.
+    #[inline]
+    pub(crate) fn patched(&mut self, key: &Key<'_>, bits: Range<usize>, creates: bool) {
+        self.report(key, || Change::Patched { bits: bits.start as u64..bits.end as u64, creates });
+    }
+
     #[inline]
     pub(crate) fn expiry(&mut self, key: &Key<'_>) {
         self.report(key, || Change::EXPIRY);

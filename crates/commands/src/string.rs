@@ -773,7 +773,8 @@ fn setrange(call: &mut Call<'_>) -> Result<(), CmdError> {
     let key = call.key(1);
     let value = call.arg(3);
     let offset = usize::try_from(call.int(2)?).map_err(|_| CmdError::OffsetOutOfRange)?;
-    let old_len = call.db.string(&key)?.map_or(0, |value| value.len());
+    let old = call.db.string(&key)?.map(|value| value.len());
+    let old_len = old.unwrap_or(0);
     if value.is_empty() {
         call.reply.integer(old_len as i64);
         return Ok(());
@@ -787,7 +788,7 @@ fn setrange(call: &mut Call<'_>) -> Result<(), CmdError> {
         bytes.len()
     })?;
     call.effects.add_changes(1);
-    call.effects.elements.edited(&key);
+    call.effects.elements.patched(&key, 8 * offset..8 * end, old.is_none());
     call.notify(EventClass::STRING, "setrange", key.bytes);
     call.reply.integer(len as i64);
     Ok(())

@@ -12,7 +12,9 @@ use crate::list::View;
 use crate::metadata::SlotState;
 use crate::name::{KeyName, Kind, Name};
 use crate::plant::{Plant, planted};
+use crate::prefix::{Prefix, SentStrings};
 use crate::record::{Fill, Head, Record};
+use crate::store::Store;
 use crate::stream::Cursor;
 use crate::{Error, encode};
 
@@ -54,6 +56,10 @@ enum Item<K> {
     Definite(Vector),
     /// Since merge version 3: the mark of an expiry time that precedes this item.
     Mark(Name, Vector),
+    /// Since merge version 3: the string without its value, which the receiver has or does not need.
+    BareString(Element),
+    /// Since merge version 3: what the value of the preceding string lacks at its start.
+    Prefix(Prefix),
 }
 
 /// Some or all of a key's elements, with their values.
@@ -72,6 +78,10 @@ pub(crate) struct KeyState {
     pub(crate) order: BTreeMap<Name, usize>,
     /// In a delta: by group.
     pub(crate) cursors: Vec<(Vec<u8>, Cursor)>,
+    /// In a delta: whether the string's value is left out.
+    pub(crate) lacks_string: bool,
+    /// In a delta: the start of that value, if only the rest is there.
+    pub(crate) prefix: Option<Prefix>,
 }
 
 impl KeyState {
@@ -103,6 +113,16 @@ impl KeyState {
         for element in self.elements.values_mut().filter(|element| element.exists()) {
             element.remove(version);
         }
+    }
+
+    /// Completes a string whose start was left out. Returns whether the store has that start.
+    pub(crate) fn complete_string(&mut self, store: &dyn Store, key: &KeyName) -> bool {
+        let Some(prefix) = self.prefix.take() else { return true };
+        let rest = self.elements.get_mut(&Name::STRING).and_then(Element::single_value);
+        let Some((rest, mut whole)) = rest.zip(prefix.read(store, key)) else { return false };
+        whole.append(rest);
+        *rest = whole;
+        true
     }
 
     fn note_order(&mut self, name: &Name) {
@@ -148,11 +168,37 @@ impl Delta {
 
     fn push_element(&mut self, store: &View<'_>, key: &KeyName, name: Name, mut element: Element) {
         element.fill(name.kind, store.value(key, &name));
+        self.push_filled(name, element);
+    }
+
+    fn push_filled(&mut self, name: Name, mut element: Element) {
         element.removed_at = Timestamp(0);
         let mark = element.mark.take().map(|mark| Item::Mark(name.clone(), *mark));
         self.push(&Item::Element(name, element));
         if let Some(mark) = mark {
             self.push(&mark);
+        }
+    }
+
+    /// Adds a key's string. With `may_shorten`, the receiver is likely to have the last one that was sent.
+    fn push_string(
+        &mut self,
+        store: &View<'_>,
+        key: &KeyName,
+        mut string: Element,
+        sent: &mut SentStrings,
+        may_shorten: bool,
+    ) {
+        string.fill(Kind::String, store.value(key, &Name::STRING));
+        let mut prefix = None;
+        match string.single_value() {
+            Some(value) if may_shorten => prefix = sent.shorten(key, value),
+            Some(value) => sent.remember(key, value),
+            None => {}
+        }
+        self.push_filled(Name::STRING, string);
+        if let Some(prefix) = prefix {
+            self.push(&Item::Prefix(prefix));
         }
     }
 
@@ -186,6 +232,15 @@ impl Delta {
                     (Item::Mark(name, mark), Some((_, state))) if name.kind.is_expiry() => {
                         state.elements.entry(name).or_default().mark = Some(Box::new(mark));
                     }
+                    (Item::BareString(string), Some((_, state)))
+                        if !string.is_sum() && string.is_valid(&Name::STRING) =>
+                    {
+                        state.lacks_string = true;
+                        state.elements.insert(Name::STRING, string);
+                    }
+                    (Item::Prefix(prefix), Some((_, state))) if !self.is_copy() => {
+                        state.prefix = Some(prefix);
+                    }
                     (Item::Fill(fill), Some((_, state))) => state.fill = Some(fill),
                     (Item::Plain(name, value), Some((_, state)))
                         if name.kind > Kind::String && name.accepts(&value) =>
@@ -213,7 +268,13 @@ impl SlotState {
     }
 
     /// The changes that `since` does not cover, whichever region made them (rule 2).
-    pub(crate) fn delta(&self, slot: Slot, store: &View<'_>, mut since: Vector) -> Delta {
+    pub(crate) fn delta(
+        &self,
+        slot: Slot,
+        store: &View<'_>,
+        mut since: Vector,
+        sent: &mut SentStrings,
+    ) -> Delta {
         let mut delta = self.empty_delta(slot, Extent::Since(since));
         if planted(Plant::SendsOwnWritesOnly) {
             for other in RegionId::all().filter(|region| *region != self.clock.identity.region) {
@@ -226,10 +287,10 @@ impl SlotState {
             let (head, _) = self.table().key(&key);
             // The receiver takes an element that is missing after a deletion for deleted.
             if !since.includes(&head.cleared) {
-                self.push_whole_key(&mut delta, store, &key);
+                self.push_whole_key(&mut delta, store, &key, sent);
                 continue;
             }
-            self.push_changes(&mut delta, store, &key, head, records, &since);
+            self.push_changes(&mut delta, store, head, records, &since, sent);
         }
         delta
     }
@@ -238,18 +299,29 @@ impl SlotState {
         &self,
         delta: &mut Delta,
         store: &View<'_>,
-        key: &KeyName,
         head: Head,
         records: &[&Record],
         since: &Vector,
+        sent: &mut SentStrings,
     ) {
+        let key = &records[0].key();
         let mut members = BTreeMap::from_iter(records.iter().filter_map(|record| record.member()));
         self.add_partners(store, key, &head, &mut members);
         delta.push(&Item::Key(key, Vector::default(), store.count(key, members.len() + 1)));
+        let has_one_writer = head.changed().versions().count() == 1;
+        let Head { mut string, expiry, .. } = head;
         // Rule 10 needs the expiry time, whether or not it has changed.
-        delta.push_element(store, key, Name::EXPIRY, head.expiry);
-        if !since.includes(&head.string.changed) {
-            delta.push_element(store, key, Name::STRING, head.string);
+        delta.push_element(store, key, Name::EXPIRY, expiry);
+        // Rule 31 needs to know which string the patches belong to.
+        let has_patches = members.keys().next_back().is_some_and(|last| last.kind == Kind::Patch);
+        if has_patches || !since.includes(&string.changed) {
+            let is_needless = string.is_blank() || (has_patches && !string.is_new_to(since));
+            if is_needless && !string.is_sum() && store.kind(key) == Some(Kind::String) {
+                string.fill(Kind::String, Some(Vec::new()));
+                delta.push(&Item::BareString(Element { removed_at: Timestamp(0), ..string }));
+            } else {
+                delta.push_string(store, key, string, sent, has_one_writer);
+            }
         }
         if members.keys().any(|name| name.as_group().is_some()) {
             delta.push_cursors(store, key, |group| members.contains_key(&Name::group(group)));
@@ -263,7 +335,13 @@ impl SlotState {
         }
     }
 
-    fn push_whole_key(&self, delta: &mut Delta, store: &View<'_>, key: &KeyName) {
+    fn push_whole_key(
+        &self,
+        delta: &mut Delta,
+        store: &View<'_>,
+        key: &KeyName,
+        sent: &mut SentStrings,
+    ) {
         let (head, members) = self.table().key(key);
         let mut members = BTreeMap::from_iter(members);
         delta.push(&Item::Key(key, head.cleared, store.count(key, usize::MAX)));
@@ -271,7 +349,7 @@ impl SlotState {
             delta.push(&Item::Definite(head.definite));
         }
         delta.push_element(store, key, Name::EXPIRY, head.expiry);
-        delta.push_element(store, key, Name::STRING, head.string);
+        delta.push_string(store, key, head.string, sent, false);
         if let Some(fill) = head.fill {
             delta.push(&Item::Fill(fill));
         }
@@ -293,13 +371,18 @@ impl SlotState {
     }
 
     /// The whole slot.
-    pub(crate) fn copy(&self, slot: Slot, store: &View<'_>) -> Result<Delta, Error> {
+    pub(crate) fn copy(
+        &self,
+        slot: Slot,
+        store: &View<'_>,
+        sent: &mut SentStrings,
+    ) -> Result<Delta, Error> {
         let mut copy = self.empty_delta(slot, Extent::Copy(Box::new(self.clock.progress)));
         for key in self.keys(slot, store) {
             if store.kind(&key) == Some(Kind::Unsupported) {
                 return Err(Error::Unsupported(key));
             }
-            self.push_whole_key(&mut copy, store, &key);
+            self.push_whole_key(&mut copy, store, &key, sent);
         }
         Ok(copy)
     }

@@ -10,6 +10,7 @@ use crate::plant::{Plant, planted};
 use crate::record::Record;
 use crate::store::Edit;
 
+#[derive(Default)]
 pub(crate) struct Draft {
     pub(crate) key: KeyName,
     /// The merged elements. They include the string and the expiry time, if those have a record.
@@ -18,6 +19,9 @@ pub(crate) struct Draft {
     pub(crate) untouched: Option<Kind>,
     /// Whether `state` has the string's record only to keep it, without its value.
     pub(crate) skips_string: bool,
+    /// Whether the stored string is deleted, and these bytes are written to what is left.
+    pub(crate) deletes_string: bool,
+    pub(crate) patches: Vec<(usize, Vec<u8>)>,
     /// JSON objects that are written anew, so that their members get the other region's order. `state`
     /// has all that they contain.
     pub(crate) rewritten: BTreeSet<Name>,
@@ -105,7 +109,8 @@ impl Draft {
     pub(crate) fn has_data_of(&self, side: &KeyState) -> bool {
         side.elements.iter().any(|(name, element)| {
             let merged = self.state.elements.get(name);
-            name.kind.is_data() && merged.is_some_and(|merged| merged.shares_term(element))
+            (name.kind.is_data() || name.kind == Kind::Patch)
+                && merged.is_some_and(|merged| merged.shares_term(element))
         })
     }
 
@@ -139,8 +144,9 @@ impl Draft {
         out: &mut Output<'_>,
     ) {
         let string = self.state.elements.get(&Name::STRING).and_then(|it| it.assignment.as_ref());
-        // A HyperLogLog has the writes of both sides.
-        let Some(string) = string.filter(|it| it.precedence != Precedence::Union) else { return };
+        // A HyperLogLog or a blank string has the writes of both sides.
+        let is_shared = |precedence| matches!(precedence, Precedence::Union | Precedence::Blank);
+        let Some(string) = string.filter(|it| !is_shared(it.precedence)) else { return };
         let origin = match (sides.own.covers(string.version), sides.other.covers(string.version)) {
             (true, false) => own,
             (false, true) => other,
@@ -159,10 +165,14 @@ impl Draft {
     /// Emits the difference from the stored key, and the new records.
     pub(crate) fn commit(self, out: &mut Output<'_>) {
         let kind = self.kind();
-        let Draft { key, state, untouched, skips_string, rewritten } = self;
+        let Draft { key, state, untouched, skips_string, deletes_string, patches, rewritten } =
+            self;
         let store = out.store;
-        let has_value =
-            |name: &Name| name.kind != Kind::Expiry && !(skips_string && name.kind == Kind::String);
+        let has_value = |name: &Name| match name.kind {
+            Kind::Expiry | Kind::Patch => false,
+            Kind::String => !skips_string,
+            _ => true,
+        };
 
         // Stored elements that the draft neither lists nor keeps can only go with their key.
         let deletes = store.kind(&key).is_some_and(|stored_kind| {
@@ -173,6 +183,7 @@ impl Draft {
                 listed < store.count(&key, listed + 1)
             };
             Some(stored_kind) != kind
+                || deletes_string
                 || (untouched.is_none() && stored_kind != Kind::String && has_unlisted())
         });
         let stored = |name: &Name| if deletes { None } else { store.value(&key, name) };
@@ -221,6 +232,7 @@ impl Draft {
             deletes,
             set,
             removed,
+            patches,
             expires_at,
             changes_expiry,
             ..Edit::default()

@@ -26,12 +26,18 @@ pub enum Precedence {
     Union,
     /// For a value that a merge writes again: any write of a client.
     Restored,
+    /// For a string that a patch has created: any other value.
+    Blank,
 }
 
 impl Ord for Precedence {
-    /// The order of the list, which is part of the formats, except that `Restored` is the least.
+    /// The order of the list, which is part of the formats, except that the last two are the least.
     fn cmp(&self, other: &Precedence) -> Ordering {
-        let rank = |precedence: Precedence| (precedence != Precedence::Restored, precedence as u8);
+        let rank = |precedence: Precedence| match precedence {
+            Precedence::Blank => -2,
+            Precedence::Restored => -1,
+            _ => precedence as i8,
+        };
         rank(*self).cmp(&rank(*other))
     }
 }
@@ -58,7 +64,7 @@ impl Assignment {
             _ if kind.is_expiry() => self.value.cmp(&other.value),
             Precedence::Lowest => score(other).total_cmp(&score(self)),
             Precedence::Highest => score(self).total_cmp(&score(other)),
-            Precedence::Latest | Precedence::Union | Precedence::Restored => Ordering::Equal,
+            _ => Ordering::Equal,
         };
         let by_version = self.version.cmp(&other.version);
         self.precedence.cmp(&other.precedence).then(by_value).then(by_version).is_gt()
@@ -179,6 +185,33 @@ impl Element {
         self.base.is_some() || self.assignment.is_some() || self.has_increments()
     }
 
+    /// Whether the value is a counter's, and not that of a single assignment.
+    pub(crate) fn is_sum(&self) -> bool {
+        self.has_increments() || (self.base.is_some() && self.assignment.is_some())
+    }
+
+    fn has_precedence(&self, precedence: Precedence) -> bool {
+        self.assignment.as_ref().is_some_and(|assignment| assignment.precedence == precedence)
+    }
+
+    /// Whether this is a string that consists of its patches.
+    pub(crate) fn is_blank(&self) -> bool {
+        self.has_precedence(Precedence::Blank)
+    }
+
+    /// Counters and HyperLogLogs merge by their values, which a patch would change in one region only.
+    pub(crate) fn accepts_patches(&self) -> bool {
+        !self.is_sum() && !self.has_precedence(Precedence::Union)
+    }
+
+    /// The value of an element that is not a sum.
+    pub(crate) fn single_value(&mut self) -> Option<&mut Vec<u8>> {
+        if self.is_sum() {
+            return None;
+        }
+        self.assignment.as_mut().map(|assignment| &mut assignment.value).or(self.base.as_mut())
+    }
+
     /// Drops the value of a single term, which equals the one in the keyspace.
     pub(crate) fn strip(&mut self) {
         if self.has_increments() {
@@ -193,7 +226,7 @@ impl Element {
 
     /// Undoes [`Element::strip`], given the value in the keyspace.
     pub(crate) fn fill(&mut self, kind: Kind, stored: Option<Vec<u8>>) {
-        if self.has_increments() || self.base.is_some() {
+        if self.has_increments() || self.base.is_some() || kind == Kind::Patch {
             return;
         }
         match (&mut self.assignment, stored) {
@@ -286,6 +319,13 @@ impl Element {
         self.assignment = Some(Assignment { version, precedence, value });
     }
 
+    /// Creates a missing string. That removes nothing, so a rebase has no removal to repeat.
+    pub(crate) fn assign_blank(&mut self, version: Version) {
+        self.changed.insert(version);
+        self.assignment =
+            Some(Assignment { version, precedence: Precedence::Blank, value: Vec::new() });
+    }
+
     /// Records the increment that made the value `new`. Runs up to `closed` are not extended,
     /// because another region may already have moved them into its base (rule 6).
     pub(crate) fn increment(
@@ -334,6 +374,14 @@ impl Element {
 
     /// Drops the metadata up to `stable`. The value stays the same.
     pub(crate) fn collect(&mut self, kind: Kind, stable: Timestamp) {
+        // A patch has no base. It stays whole, since a blank string may still need it.
+        if kind == Kind::Patch {
+            self.changed.collect(stable);
+            if self.changed.is_empty() {
+                *self = Element::default();
+            }
+            return;
+        }
         if self.terms().any(|(version, _)| version.time <= stable) {
             self.base = self.sum(kind, |version| version.time <= stable);
             self.base.take_if(|base| kind.is_expiry() && *base == NEVER);

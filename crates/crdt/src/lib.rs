@@ -12,6 +12,7 @@
 //! - `write`, `delta` and `merge`: the way of a write into another region.
 //! - `deletion` and `tentative`: expiry and eviction.
 //! - `list` and `stream`: what those types need besides elements.
+//! - `patch`, `patched` and `prefix`: changes to a part of a string.
 //! - `note` and `metadata`: its way to replicas and files.
 //! - `link`, `recovery` and `rebase`: subscriptions, and what follows a loss of data.
 
@@ -28,8 +29,11 @@ mod metadata;
 mod name;
 mod note;
 mod output;
+mod patch;
+mod patched;
 mod plant;
 mod positions;
+mod prefix;
 mod rebase;
 mod record;
 mod recovery;

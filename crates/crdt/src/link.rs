@@ -14,6 +14,7 @@ use crate::merge::{MergeOptions, Merged};
 use crate::metadata::{Metadata, SlotState};
 use crate::note::{Note, ProgressGroups};
 use crate::plant::{Plant, planted};
+use crate::prefix::SentStrings;
 use crate::recovery::{Recovery, Report};
 use crate::store::{Edit, Store};
 
@@ -93,6 +94,8 @@ struct Served {
     since: Vector,
     /// The slot's floor when the report arrived.
     floor: Timestamp,
+    /// The subscription that has brought the report.
+    serial: u64,
 }
 
 /// The result of [`Sender::visit`].
@@ -112,6 +115,7 @@ pub struct Sender {
     batch: Batch,
     batch_bytes: usize,
     heartbeats: ProgressGroups,
+    sent: SentStrings,
 }
 
 impl Sender {
@@ -124,7 +128,13 @@ impl Sender {
             batch: Batch::default(),
             batch_bytes: 0,
             heartbeats: ProgressGroups::default(),
+            sent: SentStrings::default(),
         }
+    }
+
+    /// Lets deltas use the shorter forms of merge version 3, once all regions have that.
+    pub fn enable_v3(&mut self) {
+        self.sent.is_enabled = true;
     }
 
     /// Handles a subscription. The batch must have been taken.
@@ -145,8 +155,9 @@ impl Sender {
                 continue;
             };
             recovery.on_report(slot, &clock, self.peer, report);
+            let Subscription { serial, .. } = subscription;
             self.slots[slot.index()] =
-                Some(Served { wanted, since: report.vector, floor: clock.floor });
+                Some(Served { wanted, since: report.vector, floor: clock.floor, serial });
         }
     }
 
@@ -215,10 +226,11 @@ impl Sender {
         if served.wanted == Wanted::Copy || !served.since.includes(&clock.vector) {
             let Some(store) = store else { return Ok(Visit::NeedsStore) };
             let store = &View::new(store, state);
+            self.sent.serial = served.serial;
             let delta = if served.wanted == Wanted::Copy {
-                state.copy(slot, store)?
+                state.copy(slot, store, &mut self.sent)?
             } else {
-                state.delta(slot, store, served.since)
+                state.delta(slot, store, served.since, &mut self.sent)
             };
             served.wanted = Wanted::Deltas;
             served.since = clock.vector;
@@ -378,14 +390,15 @@ impl Receiver {
 
 impl Metadata {
     /// Works out what a delta changes, with its slot locked. The caller applies the edits and the
-    /// notes together. Returns `None` if the delta does not fit the slot's state.
+    /// notes together. Returns `None` if the delta does not fit the slot's state. The edits so far must
+    /// then be discarded.
     ///
     /// A copy needs the slot's [`Recovery::loss`]. The slot must get no heartbeat until the notes are
     /// applied, because the merge may write.
     ///
     /// # Errors
     ///
-    /// If the delta is damaged. The edits so far must then be discarded.
+    /// If the delta is damaged. Its edits must be discarded too.
     pub fn merge(
         &self,
         delta: &Delta,

@@ -5,6 +5,7 @@
 
 use std::borrow::Borrow;
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use crate::Error;
 use crate::clock::{Timestamp, Vector};
@@ -16,6 +17,7 @@ use crate::metadata::SlotState;
 use crate::name::{KeyName, Kind, Name, decode_expiry};
 use crate::note::Note;
 use crate::output::Output;
+use crate::patched::Origins;
 use crate::plant::{Plant, planted};
 use crate::record::{Fill, Head, Record};
 use crate::store::Edit;
@@ -145,12 +147,13 @@ fn resolve_conflict(kind: Kind, merged: &mut Element, loser: &Assignment, out: &
         Some(union) if union == winner.value => {}
         Some(union) if union == loser.value => *winner = loser.clone(),
         Some(value) => *winner = Assignment { version: out.new_write(), value, ..*winner },
+        None if winner.precedence == Precedence::Blank => {}
         None => out.conflicts += u64::from(kind.is_data() && winner.value != loser.value),
     }
 }
 
 impl SlotState {
-    /// Returns `None` if the slot lacks writes that the delta builds on.
+    /// Returns `None` if the slot lacks writes or the start of a string that the delta builds on.
     pub(crate) fn merge(
         &self,
         delta: &Delta,
@@ -182,7 +185,9 @@ impl SlotState {
 
         let mut out =
             Output::new(delta.slot, store, emit, options, clock.next_version(options.now));
+        let mut is_complete = true;
         delta.for_each_key(|key, mut other| {
+            is_complete &= other.complete_string(&**store, &key);
             other.collect(if planted(Plant::SkipsCommonStable) { delta.stable } else { stable });
             out.begin_key(self.stream_news(store, &key, &mut other, &sides), &mut other);
             // A write that a tentative deletion has not seen counts, even if it was discarded since.
@@ -197,6 +202,9 @@ impl SlotState {
                 self.merge_key(key, other, &sides, stable, &mut out);
             }
         })?;
+        if !is_complete {
+            return Ok(None);
+        }
         if out.has_written {
             clock.vector.insert(out.version);
         }
@@ -267,38 +275,28 @@ impl SlotState {
         elements.extend(found.into_iter().map(|(element, name)| (name, element)));
     }
 
-    fn merge_key(
+    /// Rule 19: data that had expired before the other side created the key is deleted first, as on one
+    /// server. It would otherwise return, or take the new data with it.
+    ///
+    /// Removes such data from `other`. Returns whether the local data is such.
+    fn find_outlived(
         &self,
-        key: KeyName,
-        mut other: KeyState,
+        key: &KeyName,
+        head: &Head,
+        other: &mut KeyState,
         sides: &Sides,
-        stable: Timestamp,
+        load: impl Fn(&Name) -> Element,
         out: &mut Output<'_>,
-    ) {
+    ) -> bool {
         let store = out.store;
-        let (mut head, _) = self.table().key(&key);
-        head.collect(stable);
-        let load = |name: &Name| {
-            let mut element = self.load(store, &key, &head, name);
-            element.collect(name.kind, stable);
-            element
-        };
-
-        // Rule 19: data that had expired before the other side created the key is deleted first, as on
-        // one server. It would otherwise return, or take the new data with it.
-
         let has_other_expired = expired_by(other.expiry(), &sides.own).is_some_and(|at| {
-            let mut names = self.recent_names(store, &key, head.fill.is_some());
+            let mut names = self.recent_names(store, key, head.fill.is_some());
             names.retain(|name| name.kind.is_data());
-            is_created_after(
-                at,
-                names.iter().map(load),
-                store.count(&key, names.len() + 1),
-                &sides.other,
-            )
+            let len = store.count(key, names.len() + 1);
+            is_created_after(at, names.iter().map(load), len, &sides.other)
         });
         let has_own_expired = !has_other_expired
-            && expired_by(store.value(&key, &Name::EXPIRY), &sides.other).is_some_and(|at| {
+            && expired_by(store.value(key, &Name::EXPIRY), &sides.other).is_some_and(|at| {
                 let data = other.elements.iter().filter(|(name, _)| name.kind.is_data());
                 is_created_after(at, data.map(|(_, element)| element), other.len, &sides.own)
             });
@@ -308,6 +306,48 @@ impl SlotState {
         if has_other_expired || has_own_expired {
             out.outlived.push((key.clone(), Name::EXPIRY));
         }
+        has_own_expired
+    }
+
+    /// The records of a key's patches with these names, without the stable ones.
+    fn load_patches(
+        &self,
+        key: &KeyName,
+        names: Range<Name>,
+        stable: Timestamp,
+    ) -> Vec<(Name, Element)> {
+        let mut patches = self.table().members_in(key, names);
+        patches.retain(|(_, element)| element.changed.latest() > stable);
+        patches
+    }
+
+    fn merge_key(
+        &self,
+        key: KeyName,
+        mut other: KeyState,
+        sides: &Sides,
+        stable: Timestamp,
+        out: &mut Output<'_>,
+    ) {
+        let store = out.store;
+        let (mut head, mut members) = self.table().key(&key);
+        head.collect(stable);
+        let is_string = || store.kind(&key) == Some(Kind::String);
+        let has_own_patches = members.next().is_some() && is_string();
+        // Only the patches change, so a large string need not be read.
+        let is_bare = other.lacks_string && is_string();
+        let load = |name: &Name| {
+            if is_bare && *name == Name::STRING {
+                let mut string = head.string.clone();
+                string.fill(Kind::String, Some(Vec::new()));
+                return string;
+            }
+            let mut element = self.load(store, &key, &head, name);
+            element.collect(name.kind, stable);
+            element
+        };
+
+        let has_own_expired = self.find_outlived(&key, &head, &mut other, sides, load, out);
 
         // A new deletion affects every element. Those without a record are stable, so the deletion
         // has seen them, and they need not be read.
@@ -362,8 +402,21 @@ impl SlotState {
 
         let skips_string = !state.elements.contains_key(&Name::STRING);
         state.elements.entry(Name::STRING).or_insert_with(|| head.string.clone());
-        let mut draft = Draft { key: key.clone(), state, untouched, skips_string, rewritten };
+        let mut draft = Draft {
+            key: key.clone(),
+            state,
+            untouched,
+            skips_string,
+            rewritten,
+            ..Draft::default()
+        };
         draft.resolve_types(out);
+        if !skips_string && (has_own_patches || own.is_patched() || other.is_patched()) {
+            let load = &|names| self.load_patches(&key, names, stable);
+            let origins = Origins { own: &own, other: &other, load, stable };
+            let start = draft.resolve_patches(&origins, out);
+            draft.apply_patches(start, &sides.own, &origins, out);
+        }
         draft.resolve_parents(out, |name| if is_cleared { Element::default() } else { load(name) });
         draft.resolve_member_expiries(out, |name, merged| {
             let is_origin =

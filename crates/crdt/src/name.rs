@@ -3,6 +3,8 @@
 use serde::{Deserialize, Serialize};
 use slotward_types::UnixMillis;
 
+use crate::patch::Place;
+
 /// The value of a TTL that was removed explicitly. It is later than any expiry time.
 pub(crate) const NEVER: [u8; 8] = [u8::MAX; 8];
 /// Precedes each member name in the path of a JSON value. It does not occur in UTF-8.
@@ -55,6 +57,8 @@ pub enum Kind {
     HashExpiry,
     /// A consumer group's acknowledgement of an entry. It only ever has a tombstone.
     Acknowledgement,
+    /// Since merge version 3: some bits of a string. Its record has its value.
+    Patch,
 }
 
 impl Kind {
@@ -173,6 +177,7 @@ impl Name {
             Kind::String | Kind::Hash | Kind::Json | Kind::Stream => true,
             Kind::List => crate::positions::Position::of(self).is_some(),
             Kind::Set => value.is_empty(),
+            Kind::Patch => Place::of(self).is_some_and(|place| place.bytes().len() == value.len()),
             Kind::Unsupported | Kind::Acknowledgement => false,
         }
     }

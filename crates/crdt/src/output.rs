@@ -107,7 +107,7 @@ impl<'a> Output<'a> {
         let mut head = state.empty_head();
         let mut set = state.plain;
         for (name, element) in state.elements {
-            if name.kind != Kind::Expiry {
+            if !matches!(name.kind, Kind::Expiry | Kind::Patch) {
                 set.extend(element.stored_value(name.kind).map(|value| (name.clone(), value)));
             }
             match name.kind {

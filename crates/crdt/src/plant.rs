@@ -98,6 +98,12 @@ plants! {
     ForgetsSentKeys,
     /// Rule 29: a new master keeps the time of a clock that was ahead.
     KeepsWrongFloor,
+    /// Rule 30: patches are applied in the order of their arrival.
+    OverwritesLaterBits,
+    /// Rule 31: a patch is applied to a string that it was not made to.
+    KeepsForeignPatches,
+    /// Rule 32: the rest of a string is appended to whatever the receiver has.
+    TrustsPrefix,
 }
 
 #[cfg(feature = "plants")]

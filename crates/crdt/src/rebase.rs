@@ -2,7 +2,7 @@
 //!
 //! Those writes cannot simply be merged: their versions claim to have seen the lost ones.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use crate::Error;
 use crate::amount::Amount;
@@ -16,6 +16,8 @@ use crate::metadata::SlotState;
 use crate::name::{KeyName, Kind, Name};
 use crate::note::Note;
 use crate::output::Output;
+use crate::patch;
+use crate::patched::Origins;
 use crate::plant::{Plant, planted};
 use crate::record::Head;
 use crate::recovery::Report;
@@ -32,6 +34,7 @@ struct Rebase {
     copied: Vector,
     /// The writes that the slot had after the loss.
     kept: Vector,
+    stable: Timestamp,
 }
 
 impl SlotState {
@@ -76,13 +79,14 @@ impl SlotState {
         };
         let mut copied = copy.vector;
         copied[region] = delivered;
-        let rebase = Rebase { region, delivered, seen, copied, kept };
 
         let mut clock = self.clock;
         clock.floor = clock.next_version(loss.heard.max(copy.vector.latest())).time;
         clock.vector = copy.vector;
         clock.progress.merge(progress);
         clock.resumed = None;
+        let rebase =
+            Rebase { region, delivered, seen, copied, kept, stable: clock.progress.stable };
 
         let mut out = Output::new(copy.slot, store, emit, options, clock.next_version(options.now));
         out.keeps_records = false;
@@ -152,6 +156,9 @@ impl Rebase {
             out.outlived.push((key.clone(), Name::EXPIRY));
         }
         remove_outlived_members(&key, &mut state, &self.copied, &local, out);
+        let patches = self.take_patches(&mut local);
+        let copied = (state.is_patched() || !patches.is_empty())
+            .then(|| KeyState { elements: state.elements.clone(), ..KeyState::default() });
         // Rule 10. If the other region has deleted the key, recent data keeps its local TTL.
         let previous_expiry = if state.elements.values().any(Element::exists) {
             state.expiry()
@@ -187,14 +194,14 @@ impl Rebase {
             state.elements.entry(name).or_default();
         }
 
-        let mut draft = Draft {
-            key: key.clone(),
-            state,
-            untouched: None,
-            skips_string: false,
-            rewritten: BTreeSet::new(),
-        };
+        let mut draft = Draft { key: key.clone(), state, ..Draft::default() };
         draft.resolve_types(out);
+        if let Some(other) = &copied {
+            let own = &KeyState::default();
+            let origins = Origins { own, other, load: &|_| Vec::new(), stable: self.stable };
+            let start = draft.resolve_patches(&origins, out);
+            draft.repeat_patches(start, patches, out);
+        }
         draft.resolve_parents(out, |_| Element::default());
         let version = out.version;
         draft.resolve_member_expiries(out, |name, merged| {
@@ -203,6 +210,21 @@ impl Rebase {
         });
         draft.resolve_expiry(out, |_| previous_expiry);
         draft.commit(out);
+    }
+
+    /// Takes what concerns patches out of the recent elements. Returns the patches to repeat on the
+    /// copy's string: none if the whole string is repeated.
+    fn take_patches(&self, local: &mut BTreeMap<Name, Element>) -> Vec<Name> {
+        let is_recent = |element: &Element| element.versions().any(|it| self.is_recent(it));
+        let mut patches = local.split_off(&patch::all_names().start);
+        patches.retain(|_, element| is_recent(element));
+        match local.get_mut(&Name::STRING) {
+            // Only the removal before it is repeated.
+            Some(string) if string.is_blank() => string.assignment = None,
+            Some(string) if is_recent(string) => patches.clear(),
+            _ => {}
+        }
+        patches.into_keys().collect()
     }
 
     /// Rule 25: adds to the recent elements all of each key or member among them that the copy has

@@ -156,7 +156,9 @@ impl Record {
     }
 
     pub(crate) fn of_member(key: &KeyName, name: &Name, mut element: Element) -> Record {
-        element.strip();
+        if name.kind != Kind::Patch {
+            element.strip();
+        }
         let changed = std::mem::take(&mut element.changed);
         let trailer = Trailer { mark: element.mark.take(), ..Trailer::default() };
         Record::new(key, Some(name), changed, &element, &trailer)

@@ -30,6 +30,11 @@ pub trait Store {
         None
     }
 
+    /// The bytes of a string at these offsets, which may exceed its length.
+    fn string_range(&self, _key: &KeyName, _range: Range<usize>) -> Vec<u8> {
+        Vec::new()
+    }
+
     /// Visits the elements of a collection other than a list, and the expiry times of its members.
     /// JSON values come in the order of their document.
     fn for_each_member(&self, _key: &KeyName, _visit: &mut dyn FnMut(Name, Vec<u8>)) {}
@@ -90,6 +95,8 @@ pub struct Edit {
     pub removed: Vec<Name>,
     /// For a list, instead of the above: changes by their index in the old list, ascending.
     pub list: Vec<(usize, ListEdit)>,
+    /// For a string, instead of the above: bytes to write, by their offset. Gaps are filled with zeros.
+    pub patches: Vec<(usize, Vec<u8>)>,
     /// The consumer groups whose deliveries change, after their stream's other changes.
     pub groups: Vec<GroupEdit>,
     /// The key's expiry time afterwards.
@@ -111,6 +118,7 @@ impl Edit {
             && self.set.is_empty()
             && self.removed.is_empty()
             && self.list.is_empty()
+            && self.patches.is_empty()
             && self.groups.is_empty()
     }
 }

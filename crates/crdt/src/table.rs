@@ -4,6 +4,7 @@
 //! Only a slot with many, as under a hot hash tag, pays for trees.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 
 use crate::clock::{RegionId, Timestamp, Vector, Version};
 use crate::element::Element;
@@ -90,6 +91,13 @@ impl Table {
         let wanted = Record::vacant(key, Some(name));
         let record = self.records_from(&wanted).next().filter(|record| **record == wanted)?;
         record.member().map(|(_, element)| element)
+    }
+
+    /// A key's members with a record among these names, which have one type and one length.
+    pub(crate) fn members_in(&self, key: &KeyName, names: Range<Name>) -> Vec<(Name, Element)> {
+        let end = Record::vacant(key, Some(&names.end));
+        let records = self.records_from(&Record::vacant(key, Some(&names.start)));
+        records.take_while(|record| **record < end).filter_map(Record::member).collect()
     }
 
     /// Replaces the record at the same address.

@@ -17,6 +17,7 @@ use crate::draft::Draft;
 use crate::element::{Element, Precedence, Sides};
 use crate::name::{KeyName, Name, decode_expiry};
 use crate::output::Output;
+use crate::patch;
 use crate::plant::{Plant, planted};
 
 impl KeyState {
@@ -103,6 +104,10 @@ pub(crate) fn restore(
         }
         names.push(Name::STRING);
         out.store.for_each_member(key, &mut |name, _| names.push(name));
+    }
+    // The string's value includes its patches, which are all listed.
+    for (_, element) in elements.range_mut(patch::all_names()).filter(|(_, it)| it.exists()) {
+        element.remove(out.new_write());
     }
     for name in names {
         let kind = name.kind;

@@ -10,6 +10,7 @@ use crate::element::{Element, Precedence};
 use crate::metadata::SlotState;
 use crate::name::{KeyName, Kind, Name};
 use crate::note::Note;
+use crate::patch::{self, Place};
 use crate::positions::{Position, Positions, Span, Splice};
 use crate::record::{Fill, Record};
 use crate::store::Store;
@@ -43,6 +44,13 @@ pub enum Change {
     Assigned(Name, Precedence),
     /// An element was incremented. The second field is its previous value.
     Incremented(Name, Option<Vec<u8>>),
+    /// Some bits of a string were set. Only regions with merge version 3 may get this.
+    Patched {
+        /// Their offsets.
+        bits: Range<u64>,
+        /// Whether the key was missing.
+        creates: bool,
+    },
     /// An element was removed.
     Removed(Name),
     /// A list was changed. The first field is its previous length.
@@ -155,6 +163,7 @@ impl<'a> Writer<'a> {
             Change::Removed(name) => self.remove(key, name, version),
             Change::Assigned(name, precedence) => self.assign(key, name, version, *precedence),
             Change::Incremented(name, old) => self.increment(key, name, old.clone(), version),
+            Change::Patched { bits, creates } => self.patch(key, bits, *creates, version),
             Change::List(len, change) => self.write_list(key, *len, change, version),
         }
     }
@@ -201,6 +210,7 @@ impl<'a> Writer<'a> {
     }
 
     fn assign(&mut self, key: &KeyName, name: &Name, version: Version, precedence: Precedence) {
+        self.remove_patches(key, name, version);
         // The value is the element's only term, so it need not be copied.
         self.push(
             self.state.edited(key, name, |element| element.assign(version, precedence, Vec::new())),
@@ -212,7 +222,40 @@ impl<'a> Writer<'a> {
         }
     }
 
+    fn patch(&mut self, key: &KeyName, bits: &Range<u64>, creates: bool, version: Version) {
+        // A counter's record has its value until it is collected, even if that is stable.
+        let (head, _) = self.state.table().key(key);
+        let Some(places) = Place::split(bits).filter(|_| head.string.accepts_patches()) else {
+            return self.assign(key, &Name::STRING, version, Precedence::Latest);
+        };
+        if creates {
+            self.push(self.state.edited(key, &Name::STRING, |it| it.assign_blank(version)));
+        }
+        for place in places {
+            let value = self.store.string_range(key, place.bytes());
+            let assign = |element: &mut Element| element.assign(version, Precedence::Latest, value);
+            self.push(self.state.edited(key, &place.name(version.region), assign));
+        }
+    }
+
+    /// A write of a whole string replaces its patches. Returns whether it had any.
+    fn remove_patches(&mut self, key: &KeyName, name: &Name, version: Version) -> bool {
+        if name.kind != Kind::String {
+            return false;
+        }
+        let stable = self.state.clock.progress.stable;
+        let mut patches = self.state.table().members_in(key, patch::all_names());
+        patches.retain(|(_, element)| element.exists() && element.changed.latest() > stable);
+        for (name, _) in &patches {
+            self.push(self.state.edited(key, name, |element| element.remove(version)));
+        }
+        !patches.is_empty()
+    }
+
     fn increment(&mut self, key: &KeyName, name: &Name, old: Option<Vec<u8>>, version: Version) {
+        if self.remove_patches(key, name, version) {
+            return self.assign(key, name, version, Precedence::Latest);
+        }
         let state = &*self.state;
         let closed = state.clock.progress.received[version.region].max(state.clock.floor);
         let new = self.store.value(key, name).unwrap_or_default();

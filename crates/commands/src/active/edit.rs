@@ -72,16 +72,18 @@ impl KeyspaceStore<'_> {
         };
         let added: usize =
             edit.set.iter().map(|(name, value)| 1 + name.member.len() + value.len()).sum();
+        let patched_len = edit.patches.last().map_or(0, |(offset, bytes)| offset + bytes.len());
         let removed = match self.stored(&edit.key) {
             None => 0,
             Some(value) if edit.deletes => 1 + value.content_bytes(),
+            Some(ValueRef::String(old)) if patched_len > 0 => old.len().min(patched_len),
             Some(ValueRef::String(old)) if !edit.set.is_empty() => 1 + old.len(),
             Some(ValueRef::List(old)) => list::removed_bytes(old, &edit.list),
             Some(_) => {
                 edit.set.iter().map(|(name, _)| name).chain(&edit.removed).map(old_size).sum()
             }
         };
-        (added + list::added_bytes(&edit.list)) as i64 - removed as i64
+        (added + patched_len + list::added_bytes(&edit.list)) as i64 - removed as i64
     }
 
     /// Appends the commands that perform an edit.
@@ -114,6 +116,9 @@ impl KeyspaceStore<'_> {
         {
             commands.push("UNLINK", &[]);
             stored = None;
+        }
+        for (offset, bytes) in &edit.patches {
+            commands.push("SETRANGE", &[offset.to_string().as_bytes(), bytes]);
         }
         match (stored.map(|entry| entry.value), edit.kind()) {
             (Some(ValueRef::List(old)), _) => {

@@ -26,7 +26,8 @@ impl KeyspaceStore<'_> {
         let has_key_expired = has_passed(entry.expires_at);
         if edit.deletes {
             // A new value may have been written in time, so its key has not expired.
-            let is_replaced = !edit.set.is_empty() || !edit.list.is_empty();
+            let is_replaced =
+                !edit.set.is_empty() || !edit.list.is_empty() || !edit.patches.is_empty();
             let has_expired = has_key_expired || has_passed(entry.value.next_member_expiry());
             return (has_expired && !is_replaced).then(|| ExpiredData::Key(edit.key.clone()));
         }

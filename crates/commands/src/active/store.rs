@@ -96,6 +96,13 @@ impl Store for KeyspaceStore<'_> {
         }
     }
 
+    fn string_range(&self, key: &KeyName, range: Range<usize>) -> Vec<u8> {
+        let Some(ValueRef::String(string)) = self.stored(key) else { return Vec::new() };
+        string.with_bytes(|bytes| {
+            bytes.get(range.start..range.end.min(bytes.len())).unwrap_or_default().to_vec()
+        })
+    }
+
     fn for_each_member(&self, key: &KeyName, visit: &mut dyn FnMut(Name, Vec<u8>)) {
         let Some(value) = self.stored(key) else { return };
         let kind = kind_of(value);

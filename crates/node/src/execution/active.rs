@@ -134,6 +134,11 @@ impl ExecutionContext<'_> {
         if changes.is_empty() && expired.is_empty() {
             return;
         }
+        for it in &mut changes {
+            if matches!(it.change, Change::Patched { .. }) && !node.regions.active.has_v3() {
+                it.change = Change::EDITED;
+            }
+        }
         // Even a write that has left all values as they were is logged. A note must not stand
         // alone in a transaction, since slot moves go by the keys of commands.
         let has_written = !changes.is_empty() || self.effects.changes() > 0;

@@ -6,6 +6,7 @@ use slotward_crdt::{Change, KeyName, Kind, Name, Note, Precedence, Store, Timest
 use slotward_types::{UnixMillis, tag_of};
 
 use super::World;
+use super::bitmap::Usage;
 use super::data::{Data, encode};
 use super::members::Seat;
 use super::shard::SLOT;
@@ -92,7 +93,7 @@ impl Transaction<'_> {
         self.specify(actions, version);
     }
 
-    fn kind(&self) -> Option<Kind> {
+    pub(super) fn kind(&self) -> Option<Kind> {
         self.data().kind(&self.key)
     }
 
@@ -163,13 +164,13 @@ impl Transaction<'_> {
         self.run(&changes, &Vec::from_iter(all.map(|name| (Some(name), Action::Remove))));
     }
 
-    fn commit(self) {
+    pub(super) fn commit(self) {
         self.world.shards[self.region].append(self.notes);
     }
 }
 
 impl World {
-    fn begin(&mut self, region: usize, key: KeyName) -> Transaction<'_> {
+    pub(super) fn begin(&mut self, region: usize, key: KeyName) -> Transaction<'_> {
         Transaction { world: self, region, key, notes: Vec::new(), has_expired: false }
     }
 
@@ -178,6 +179,9 @@ impl World {
     }
 
     pub(super) fn run_command(&mut self, region: usize) {
+        if self.plan.bitmap != Usage::None && self.random.chance(700) {
+            return self.run_bitmap_command(region);
+        }
         let now = self.time_in(region);
         let key = keys()[self.random.below(2) as usize].clone();
         let has_metadata = !self.shards[region].metadata.is_empty();

@@ -114,6 +114,12 @@ impl Data {
         }
         edit.set.into_iter().for_each(|(name, value)| self.set(key, &name, Some(value)));
         edit.removed.iter().for_each(|name| self.set(key, name, None));
+        for (offset, bytes) in edit.patches {
+            let mut string = self.value(key, &Name::STRING).unwrap_or_default();
+            string.resize(string.len().max(offset + bytes.len()), 0);
+            string[offset..offset + bytes.len()].copy_from_slice(&bytes);
+            self.set(key, &Name::STRING, Some(string));
+        }
         edit.list.into_iter().rev().for_each(|(index, change)| self.edit_list(key, index, change));
         for change in edit.groups {
             let group = self.groups.get_mut(&(key.clone(), change.name)).expect("the group exists");
@@ -151,6 +157,11 @@ impl Store for Data {
 
     fn value(&self, key: &KeyName, name: &Name) -> Option<Vec<u8>> {
         self.elements.get(&(key.clone(), name.clone())).cloned()
+    }
+
+    fn string_range(&self, key: &KeyName, range: Range<usize>) -> Vec<u8> {
+        let string = self.value(key, &Name::STRING).unwrap_or_default();
+        string.into_iter().take(range.end).skip(range.start).collect()
     }
 
     fn for_each_member(&self, key: &KeyName, visit: &mut dyn FnMut(Name, Vec<u8>)) {

@@ -8,6 +8,7 @@ use slotward_crdt::{
     Version,
 };
 
+use super::bitmap;
 use super::clients::keys;
 use super::repairs::{self, Repairs};
 use super::shard::{SLOT, slots};
@@ -43,13 +44,17 @@ impl World {
         {
             return;
         }
+        let mut sender = Sender::new(self.shards[target].id, &self.shards[source].metadata);
+        if self.plan.has_v3 {
+            sender.enable_v3();
+        }
         self.links.push(Link {
             id: LinkId(self.now as u64),
             source,
             sessions: [source, target].map(|end| self.shards[end].session),
             target,
             target_epoch: self.shards[target].epoch,
-            sender: Sender::new(self.shards[target].id, &self.shards[source].metadata),
+            sender,
             subscriptions: VecDeque::new(),
             batches: VecDeque::new(),
         });
@@ -169,13 +174,18 @@ impl World {
         let mut edits = Vec::new();
         let emit = &mut |edit| edits.push(edit);
         let merged = shard.metadata.merge(delta, &*shard.data, loss, options, emit);
-        let Some(merged) = merged.map_err(|error| error.to_string())? else { return Ok(false) };
+        let Some(mut merged) = merged.map_err(|error| error.to_string())? else { return Ok(false) };
         if merged.notes.is_empty() {
             return Ok(true);
         }
         if delta.is_copy() && !before.is_blank() && !shard.has_lost_data {
             return Err("a slot was copied although no data was lost".to_owned());
         }
+        // The bitmap has a specification of its own.
+        for addresses in [&mut merged.restored, &mut merged.discarded, &mut merged.outlived] {
+            addresses.retain(|(key, _)| *key != bitmap::key());
+        }
+        let data_before = shard.data.clone();
         edits.into_iter().for_each(|edit| Rc::make_mut(&mut shard.data).apply(edit));
         merged.notes.iter().for_each(|note| shard.metadata.apply(note));
 
@@ -230,14 +240,16 @@ impl World {
         repairs.follow_ttls(&shard.data)?;
         let lacks_ttl =
             |key| shard.data.kind(key).is_some() && shard.data.value(key, &Name::EXPIRY).is_none();
-        if self.plan.always_ttl && shard.data.keys(SLOT).iter().any(lacks_ttl) {
+        if self.plan.always_ttl && keys().iter().any(lacks_ttl) {
             return Err("a key has lost its TTL".to_owned());
         }
 
         knowledge.check(&self.writes, &shard.data)?;
         shard.knowledge = Rc::new(knowledge);
         shard.append(merged.notes);
+        self.check_bitmap(&self.shards[region].knowledge, &self.shards[region].data)?;
         if self.plan.is_standby {
+            self.check_standby_bitmap(region, &data_before)?;
             self.check_standby(region, &own, theirs)?;
         }
         Ok(true)

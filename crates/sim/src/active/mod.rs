@@ -7,6 +7,7 @@
 //! Each merge is compared with the specification. At the end, all regions must
 //! have identical data and no records.
 
+mod bitmap;
 mod clients;
 mod commands;
 mod data;
@@ -20,6 +21,7 @@ mod standby;
 use slotward_crdt::{CLOCK_SKEW_MS_MAX, Kind, RegionId, Timestamp};
 use slotward_types::UnixMillis;
 
+use self::bitmap::{BitWrite, Usage};
 use self::links::Link;
 use self::members::{Seat, regions};
 use self::shard::{SLOT, Shard, slots};
@@ -69,6 +71,7 @@ struct Plan {
     always_ttl: bool,
     /// The types of new keys.
     kinds: Vec<Kind>,
+    bitmap: Usage,
     commands_per_deletion: u64,
     commands: u64,
     evictions: u64,
@@ -89,6 +92,7 @@ struct World {
     cuts: Vec<(usize, usize)>,
     wrong_clock: Option<usize>,
     writes: Vec<Write>,
+    bit_writes: Vec<BitWrite>,
 }
 
 /// Runs one seed.
@@ -107,12 +111,13 @@ impl World {
         seats.extend(random.chance(400).then_some(Seat::Vacant));
         let has_v3 = random.chance(800);
         let is_standby = has_v3 && random.chance(250);
-        let plan = Plan {
+        let mut plan = Plan {
             steps: 200 + random.below(500),
             has_v3,
             is_standby,
             always_ttl: random.chance(300),
             kinds: (0..=random.below(4)).map(|_| random.one_of(&KINDS)).collect(),
+            bitmap: Usage::None,
             commands_per_deletion: random.one_of(&[12, 12, 60]),
             commands: 30 + random.below(350),
             evictions: random.one_of(&[0, 0, 10, 50]),
@@ -121,6 +126,10 @@ impl World {
             losses: if is_standby { 0 } else { random.one_of(&[0, 0, 6, 25]) },
             membership_changes: if is_standby { 0 } else { random.one_of(&[0, 6, 25]) },
         };
+        // Without a random number, so that the other runs do not depend on it.
+        if has_v3 && seed % 4 == 3 {
+            plan.bitmap = Usage::of(seed / 4, plan.losses > 0);
+        }
         World {
             wrong_clock: (plan.losses + plan.membership_changes == 0 && random.chance(30))
                 .then_some(0),
@@ -135,6 +144,7 @@ impl World {
             links: Vec::new(),
             cuts: Vec::new(),
             writes: Vec::new(),
+            bit_writes: Vec::new(),
         }
     }
 
@@ -323,6 +333,7 @@ impl World {
         }
         self.member_shards()
             .try_for_each(|shard| all.check_groups(&self.writes, &shard.data, true))?;
+        self.check_bitmap(&all, &first.data)?;
         all.check(&self.writes, &first.data)
     }
 }

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use slotward_crdt::{EntryId, KeyName, Kind, Name, Precedence, Store, Version};
 
+use super::bitmap;
 use super::clients::keys;
 use super::data::{Data, OBJECT, decode};
 
@@ -191,7 +192,7 @@ impl Knowledge {
                 _ if kind(id).is_some_and(Kind::is_expiry) => value,
                 Precedence::Highest => value,
                 Precedence::Lowest => -value,
-                Precedence::Latest | Precedence::Union | Precedence::Restored => 0.0,
+                _ => 0.0,
             };
             Some((precedence, by_value, self.version(writes, id)))
         };
@@ -291,7 +292,8 @@ impl Knowledge {
         }
         self.check_groups(writes, data, false)?;
         expected.retain(|(_, name), value| value.is_finite() && name.kind != Kind::List);
-        for address @ (key, name) in expected.keys().chain(data.elements.keys()) {
+        let stored = data.elements.keys().filter(|(key, _)| *key != bitmap::key());
+        for address @ (key, name) in expected.keys().chain(stored) {
             let wanted = expected.get(address);
             let found = data.elements.get(address).map(|value| decode(name.kind, value));
             if !wanted.zip(found).is_some_and(|(wanted, found)| (wanted - found).abs() < TOLERANCE)
