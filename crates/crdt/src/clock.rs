@@ -92,6 +92,10 @@ impl Vector {
         }
     }
 
+    pub(crate) fn intersection(self, other: Vector) -> Vector {
+        Vector(std::array::from_fn(|index| self.0[index].min(other.0[index])))
+    }
+
     pub(crate) fn insert(&mut self, version: Version) {
         self[version.region] = self[version.region].max(version.time);
     }
@@ -117,7 +121,8 @@ impl Vector {
         self.0.iter().copied().max().unwrap_or_default()
     }
 
-    pub(crate) fn earliest(&self, regions: &RegionSet) -> Timestamp {
+    /// The lowest entry of these regions.
+    pub fn earliest(&self, regions: &RegionSet) -> Timestamp {
         regions.iter().map(|region| self[*region]).min().unwrap_or_default()
     }
 

@@ -60,6 +60,9 @@ enum Item<K> {
     BareString(Element),
     /// Since merge version 3: what the value of the preceding string lacks at its start.
     Prefix(Prefix),
+    /// Since merge version 3, and before any key: all keys follow whole, because the source has pruned
+    /// tombstones up to these versions.
+    Pruned(Vector),
 }
 
 /// Some or all of a key's elements, with their values.
@@ -82,6 +85,8 @@ pub(crate) struct KeyState {
     pub(crate) lacks_string: bool,
     /// In a delta: the start of that value, if only the rest is there.
     pub(crate) prefix: Option<Prefix>,
+    /// In a delta: the versions of the tombstones that it may lack.
+    pub(crate) pruned: Vector,
 }
 
 impl KeyState {
@@ -92,6 +97,12 @@ impl KeyState {
         for (name, element) in &mut self.elements {
             element.collect(name.kind, stable);
         }
+    }
+
+    /// Whether a region with this vector lacks a deletion that has left no tombstones for the elements.
+    /// The state then has the whole key.
+    pub(crate) fn has_unseen_deletion(&self, vector: &Vector) -> bool {
+        !vector.includes(&self.cleared) || !vector.includes(&self.pruned)
     }
 
     /// The key's head, without the string and the expiry time.
@@ -202,11 +213,13 @@ impl Delta {
         }
     }
 
-    /// Decodes the keys one at a time.
+    /// Decodes the keys one at a time. Returns the versions that the source has pruned, if it has sent
+    /// all keys for that reason.
     pub(crate) fn for_each_key(
         &self,
         mut visit: impl FnMut(KeyName, KeyState),
-    ) -> Result<(), Error> {
+    ) -> Result<Vector, Error> {
+        let mut pruned = Vector::default();
         let mut current: Option<(KeyName, KeyState)> = None;
         for chunk in &self.chunks {
             let mut rest = &chunk[..];
@@ -215,8 +228,8 @@ impl Delta {
                 (item, rest) = postcard::take_from_bytes(rest)?;
                 match (item, &mut current) {
                     (Item::Key(key, cleared, len), _) if slot_of(&key.name) == self.slot => {
-                        let state =
-                            KeyState { cleared, definite: cleared, len, ..KeyState::default() };
+                        let definite = cleared;
+                        let state = KeyState { cleared, definite, len, pruned, ..KeyState::default() };
                         if let Some((key, state)) = current.replace((key, state)) {
                             visit(key, state);
                         }
@@ -241,6 +254,9 @@ impl Delta {
                     (Item::Prefix(prefix), Some((_, state))) if !self.is_copy() => {
                         state.prefix = Some(prefix);
                     }
+                    (Item::Pruned(versions), None) if self.vector.includes(&versions) => {
+                        pruned = versions;
+                    }
                     (Item::Fill(fill), Some((_, state))) => state.fill = Some(fill),
                     (Item::Plain(name, value), Some((_, state)))
                         if name.kind > Kind::String && name.accepts(&value) =>
@@ -257,7 +273,7 @@ impl Delta {
         if let Some((key, state)) = current {
             visit(key, state);
         }
-        Ok(())
+        Ok(pruned)
     }
 }
 
@@ -274,8 +290,11 @@ impl SlotState {
         store: &View<'_>,
         mut since: Vector,
         sent: &mut SentStrings,
-    ) -> Delta {
+    ) -> Result<Delta, Error> {
         let mut delta = self.empty_delta(slot, Extent::Since(since));
+        if self.pruned_beyond(&since).is_some() && !planted(Plant::SendsNoPrunedKeys) {
+            return self.with_all_keys(delta, store, sent);
+        }
         if planted(Plant::SendsOwnWritesOnly) {
             for other in RegionId::all().filter(|region| *region != self.clock.identity.region) {
                 since[other] = self.clock.vector[other];
@@ -292,7 +311,7 @@ impl SlotState {
             }
             self.push_changes(&mut delta, store, head, records, &since, sent);
         }
-        delta
+        Ok(delta)
     }
 
     fn push_changes(
@@ -377,13 +396,25 @@ impl SlotState {
         store: &View<'_>,
         sent: &mut SentStrings,
     ) -> Result<Delta, Error> {
-        let mut copy = self.empty_delta(slot, Extent::Copy(Box::new(self.clock.progress)));
-        for key in self.keys(slot, store) {
+        let copy = self.empty_delta(slot, Extent::Copy(Box::new(self.clock.progress)));
+        self.with_all_keys(copy, store, sent)
+    }
+
+    fn with_all_keys(
+        &self,
+        mut delta: Delta,
+        store: &View<'_>,
+        sent: &mut SentStrings,
+    ) -> Result<Delta, Error> {
+        if self.pruned.latest() > self.clock.progress.stable {
+            delta.push(&Item::Pruned(self.pruned));
+        }
+        for key in self.keys(delta.slot, store) {
             if store.kind(&key) == Some(Kind::Unsupported) {
                 return Err(Error::Unsupported(key));
             }
-            self.push_whole_key(&mut copy, store, &key, sent);
+            self.push_whole_key(&mut delta, store, &key, sent);
         }
-        Ok(copy)
+        Ok(delta)
     }
 }

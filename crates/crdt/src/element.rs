@@ -412,10 +412,15 @@ impl Element {
         let bases = self.base.as_ref().zip(other.base.as_ref());
         let base = bases.map(|(own, other)| if sides.prefers_other { other } else { own }).cloned();
 
+        // A side that has seen a run and lacks it has pruned its tombstone.
         let mut runs = self.runs.clone();
+        runs.retain(|run| {
+            !sides.other.covers(run.version()) || other.runs.iter().any(|it| it.first == run.first)
+        });
         for run in &other.runs {
             match runs.iter_mut().find(|own| own.first == run.first) {
                 Some(own) => own.merge(run),
+                None if sides.own.covers(run.version()) => {}
                 None => runs.push(*run),
             }
         }

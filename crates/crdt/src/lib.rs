@@ -11,6 +11,7 @@
 //! - `name`, `clock` and `element`: how writes are identified, and how one value merges.
 //! - `write`, `delta` and `merge`: the way of a write into another region.
 //! - `deletion` and `tentative`: expiry and eviction.
+//! - `prune`: the bound on tombstones.
 //! - `list` and `stream`: what those types need besides elements.
 //! - `patch`, `patched` and `prefix`: changes to a part of a string.
 //! - `note` and `metadata`: its way to replicas and files.
@@ -34,6 +35,7 @@ mod patched;
 mod plant;
 mod positions;
 mod prefix;
+mod prune;
 mod rebase;
 mod record;
 mod recovery;
@@ -59,6 +61,7 @@ pub use note::{NOTE_PREFIX, Note};
 #[cfg(feature = "plants")]
 pub use plant::{Plant, plant};
 pub use positions::{Span, Splice};
+pub use prune::Pruning;
 pub use recovery::{Recovery, Report};
 pub use store::{Edit, EmptyStore, GroupEdit, ListEdit, Store};
 pub use write::{Change, ListChange};

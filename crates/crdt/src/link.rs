@@ -230,7 +230,7 @@ impl Sender {
             let delta = if served.wanted == Wanted::Copy {
                 state.copy(slot, store, &mut self.sent)?
             } else {
-                state.delta(slot, store, served.since, &mut self.sent)
+                state.delta(slot, store, served.since, &mut self.sent)?
             };
             served.wanted = Wanted::Deltas;
             served.since = clock.vector;
@@ -251,6 +251,13 @@ impl Sender {
     /// Whether the slot's next delta is a copy.
     pub fn is_copy_due(&self, slot: Slot) -> bool {
         self.slots[slot.index()].is_some_and(|served| served.wanted == Wanted::Copy)
+    }
+
+    /// Whether the slot's next delta has all keys.
+    pub fn are_all_keys_due(&self, slot: Slot, metadata: &Metadata) -> bool {
+        let Some(served) = &self.slots[slot.index()] else { return false };
+        served.wanted == Wanted::Copy
+            || metadata.read(slot, |state| state.pruned_beyond(&served.since)).flatten().is_some()
     }
 
     /// The size of the deltas in the batch.
@@ -282,13 +289,22 @@ pub struct Receiver {
     peer: RegionId,
     /// Only a slot's newest subscription counts, which keeps its report true (rule 13).
     slots: Vec<Option<Subscribed>>,
+    /// By slot: the writes that the other region had at its last heartbeat.
+    known: Vec<Vector>,
     serial: u64,
 }
 
 impl Receiver {
     /// A receiver without subscriptions.
     pub fn new(peer: RegionId, metadata: &Metadata) -> Receiver {
-        Receiver { peer, slots: vec![None; metadata.slot_count()], serial: 0 }
+        let count = metadata.slot_count();
+        Receiver { peer, slots: vec![None; count], known: vec![Vector::default(); count], serial: 0 }
+    }
+
+    /// The writes that the other region is known to have in all of these slots.
+    pub fn known_writes(&self, slots: &SlotRanges) -> Vector {
+        let known = slots.slots().map(|slot| self.known[slot.index()]);
+        known.reduce(Vector::intersection).unwrap_or_default()
     }
 
     /// The message that makes a link carry exactly these owned slots, unless it already does.
@@ -371,6 +387,7 @@ impl Receiver {
                 let is_confirmed = metadata.read(slot, |state| state.clock.is_confirmed());
                 if self.accepts(link, batch.serial, slot) && is_confirmed == Some(true) {
                     accepted.insert(slot, progress);
+                    self.known[slot.index()] = progress.heard;
                 }
             }
         }

@@ -186,30 +186,59 @@ impl SlotState {
         let mut out =
             Output::new(delta.slot, store, emit, options, clock.next_version(options.now));
         let mut is_complete = true;
-        delta.for_each_key(|key, mut other| {
+        let mut listed = BTreeSet::new();
+        let pruned = delta.for_each_key(|key, mut other| {
             is_complete &= other.complete_string(&**store, &key);
             other.collect(if planted(Plant::SkipsCommonStable) { delta.stable } else { stable });
-            out.begin_key(self.stream_news(store, &key, &mut other, &sides), &mut other);
-            // A write that a tentative deletion has not seen counts, even if it was discarded since.
-            let seen = other.mark(&Name::EXPIRY).unwrap_or(sides.other);
-            if !sides.own.includes(&other.cleared)
-                && let Some(vacated) = self.superseded_records(&key, &seen)
-            {
-                out.records.extend(vacated);
-                out.adopt(key, other);
-            } else {
-                other.expand();
-                self.merge_key(key, other, &sides, stable, &mut out);
+            if !other.pruned.is_empty() {
+                listed.insert(key.clone());
             }
+            self.merge_state(key, other, &sides, stable, &mut out);
         })?;
         if !is_complete {
             return Ok(None);
         }
+        let lacks_deletions = !sides.own.includes(&pruned);
+        if lacks_deletions {
+            for key in self.keys(delta.slot, store).into_iter().filter(|it| !listed.contains(it)) {
+                self.merge_state(key, KeyState::missing(pruned), &sides, stable, &mut out);
+            }
+        }
         if out.has_written {
             clock.vector.insert(out.version);
         }
-        let notes = Note::updates(delta.slot, &clock, std::mem::take(&mut out.records));
+        let mut notes = Note::updates(delta.slot, &clock, std::mem::take(&mut out.records));
+        if lacks_deletions && !planted(Plant::HidesPrunedDeletions) {
+            notes.push(Note::Pruned(delta.slot, pruned));
+        }
         Ok(Some(out.finish(notes)))
+    }
+
+    /// Merges what a delta has of a key.
+    fn merge_state(
+        &self,
+        key: KeyName,
+        mut other: KeyState,
+        sides: &Sides,
+        stable: Timestamp,
+        out: &mut Output<'_>,
+    ) {
+        out.begin_key(self.stream_news(out.store, &key, &mut other, sides), &mut other);
+        if other.len == 0 && !sides.own.includes(&other.pruned) {
+            other.assume_key_mark(other.pruned, &sides.other);
+        }
+        // A write that a tentative deletion has not seen counts, even if it was discarded since.
+        let seen = other.mark(&Name::EXPIRY).unwrap_or(sides.other);
+        if other.has_unseen_deletion(&sides.own)
+            && self.pruned_beyond(&seen).is_none()
+            && let Some(vacated) = self.superseded_records(&key, &seen)
+        {
+            out.records.extend(vacated);
+            out.adopt(key, other);
+        } else {
+            other.expand();
+            self.merge_key(key, other, sides, stable, out);
+        }
     }
 
     /// If a vector covers all changes to a key: the records that remove those of its members.
@@ -351,7 +380,7 @@ impl SlotState {
 
         // A new deletion affects every element. Those without a record are stable, so the deletion
         // has seen them, and they need not be read.
-        let is_cleared = has_own_expired || !sides.own.includes(&other.cleared);
+        let is_cleared = has_own_expired || other.has_unseen_deletion(&sides.own);
         let mut own =
             KeyState { cleared: head.cleared, definite: head.definite, ..KeyState::default() };
         let has_unseen_fill = head.fill.is_some_and(|fill| !sides.other.covers(fill.version));
@@ -362,6 +391,7 @@ impl SlotState {
 
         self.add_partners(store, &key, &head, &mut own.elements);
         own.collect(stable);
+        self.assume_marks(store.kind(&key).is_none(), &mut own, &mut other, sides);
 
         if has_own_expired {
             own.cleared.insert(out.new_write());
@@ -387,7 +417,9 @@ impl SlotState {
             rewritten.iter().filter(|_| !is_cleared).flat_map(|name| store.descendants(&key, name))
         {
             touched += usize::from(!state.elements.contains_key(&inner));
-            state.elements.entry(inner).or_insert_with_key(load);
+            // Rule 10 needs to know that this side's data has survived.
+            let element = own.elements.entry(inner.clone()).or_insert_with_key(load);
+            state.elements.entry(inner).or_insert_with(|| element.clone());
         }
         let mut untouched =
             store.kind(&key).filter(|_| !is_cleared && touched < store.count(&key, touched + 1));

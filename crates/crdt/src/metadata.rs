@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use slotward_topology::SlotRanges;
 use slotward_types::Slot;
 
-use crate::clock::{Clock, RegionSet, Timestamp};
+use crate::clock::{Clock, RegionSet, Timestamp, Vector};
 use crate::list::Lists;
 use crate::name::KeyName;
 use crate::note::{Note, ProgressGroups};
@@ -31,11 +31,22 @@ pub struct SlotState {
     /// No other region has this one's later writes. It is not logged, so it covers all writes that
     /// come from a log.
     pub(crate) sent_at: Timestamp,
+    /// Covers the tombstones that were [pruned](crate::prune), here or in a region that this one has merged.
+    pub(crate) pruned: Vector,
+    /// Covers the records that pruning has looked at.
+    pub(crate) swept: Vector,
 }
 
 impl SlotState {
     fn new(clock: Clock) -> SlotState {
-        SlotState { clock, table: None, lists: Lists::default(), sent_at: clock.vector.latest() }
+        SlotState {
+            clock,
+            table: None,
+            lists: Lists::default(),
+            sent_at: clock.vector.latest(),
+            pruned: Vector::default(),
+            swept: Vector::default(),
+        }
     }
 
     pub(crate) fn table(&self) -> &Table {
@@ -54,7 +65,7 @@ impl SlotState {
         self.table().elements
     }
 
-    fn edit_table(&mut self, edit: impl FnOnce(&mut Table)) {
+    pub(crate) fn edit_table(&mut self, edit: impl FnOnce(&mut Table)) {
         edit(Arc::make_mut(self.table.get_or_insert_default()));
         self.table.take_if(|table| table.is_empty());
     }
@@ -288,6 +299,12 @@ impl Metadata {
         self.edit(slot, |state| state.collect(limit)).unwrap_or(0)
     }
 
+    /// The time up to which a [`Note::Prune`] has to look at about this many records in each slot.
+    pub fn pruning_horizon(&self, slots: &SlotRanges, records: usize) -> Timestamp {
+        let of_slot = |slot| self.read(slot, |state| state.pruning_horizon(records));
+        slots.slots().filter_map(of_slot).min().unwrap_or(Timestamp(u64::MAX))
+    }
+
     /// Makes a note take effect.
     pub fn apply(&self, note: &Note) {
         match note {
@@ -323,6 +340,14 @@ impl Metadata {
             Note::List(slot, key, splices) => {
                 self.edit(*slot, |state| state.lists.apply(key, splices));
             }
+            Note::Prune(slots, pruning) => {
+                for slot in slots.slots() {
+                    self.edit(slot, |state| state.prune(pruning));
+                }
+            }
+            Note::Pruned(slot, pruned) => {
+                self.edit(*slot, |state| state.pruned.merge(pruned));
+            }
             Note::Forget(slots) => {
                 for slot in slots.slots() {
                     self.replace(slot, None);
@@ -345,13 +370,14 @@ pub struct Snapshot(Vec<(Slot, SlotState)>);
 impl Snapshot {
     /// The notes that restore it.
     pub fn into_notes(self) -> impl Iterator<Item = Note> {
-        self.0.into_iter().flat_map(|(slot, SlotState { clock, table, lists, .. })| {
+        self.0.into_iter().flat_map(|(slot, SlotState { clock, table, lists, pruned, .. })| {
             let updates =
                 table.map(|it| Note::updates(slot, &clock, it.records().cloned().collect()));
             [Note::Load(slot, Box::new(clock))]
                 .into_iter()
                 .chain(updates.into_iter().flatten())
                 .chain(lists.notes(slot))
+                .chain((pruned.latest() > clock.progress.stable).then_some(Note::Pruned(slot, pruned)))
         })
     }
 }

@@ -11,6 +11,7 @@ use crate::clock::{Clock, Identity, Progress, Timestamp, Vector};
 use crate::name::KeyName;
 use crate::plant::{Plant, planted};
 use crate::positions::Splice;
+use crate::prune::Pruning;
 use crate::record::Record;
 use crate::{Error, encode};
 
@@ -49,6 +50,11 @@ pub enum Note {
     Forget(SlotRanges),
     /// Changes the positions of a list's elements.
     List(Slot, KeyName, Vec<Splice>),
+    /// Since merge version 3: drops tombstones. Each node finds them by itself, since it changes no
+    /// result which of them go.
+    Prune(SlotRanges, Pruning),
+    /// Since merge version 3: the slot lacks tombstones up to these versions.
+    Pruned(Slot, Vector),
 }
 
 impl Note {
@@ -93,9 +99,10 @@ impl Note {
             !slots.is_empty()
         };
         let is_needed = match &mut self {
-            Note::Update { slot, .. } | Note::Load(slot, _) | Note::List(slot, ..) => {
-                moving.contains(*slot)
-            }
+            Note::Update { slot, .. }
+            | Note::Load(slot, _)
+            | Note::List(slot, ..)
+            | Note::Pruned(slot, _) => moving.contains(*slot),
             Note::Advance(groups) => {
                 groups.retain_mut(|(_, slots)| restrict(slots));
                 !groups.is_empty() && !planted(Plant::MoveDropsHeartbeats)
@@ -103,6 +110,7 @@ impl Note {
             Note::Open(slots, ..)
             | Note::Resume(slots, _)
             | Note::Confirm(slots)
+            | Note::Prune(slots, _)
             | Note::Forget(slots) => restrict(slots),
         };
         is_needed.then_some(self)

@@ -104,6 +104,14 @@ plants! {
     KeepsForeignPatches,
     /// Rule 32: the rest of a string is appended to whatever the receiver has.
     TrustsPrefix,
+    /// Rule 33: a region that lacks pruned deletions gets only the changed keys.
+    SendsNoPrunedKeys,
+    /// Rule 33: a region does not pass on the deletions that another has pruned.
+    HidesPrunedDeletions,
+    /// Rule 33: a pruned deletion is definite.
+    PrunesMarks,
+    /// Rule 34: a counter's tombstone is pruned while its run may still grow.
+    PrunesOpenRuns,
 }
 
 #[cfg(feature = "plants")]

@@ -91,13 +91,13 @@ impl SlotState {
         let mut out = Output::new(copy.slot, store, emit, options, clock.next_version(options.now));
         out.keeps_records = false;
         let mut local_keys = self.keys(copy.slot, store);
-        copy.for_each_key(|key, mut state| {
+        let pruned = copy.for_each_key(|key, mut state| {
             local_keys.remove(&key);
             state.collect(clock.progress.stable);
             rebase.key(self, key, state, &mut out);
         })?;
         for key in local_keys {
-            rebase.key(self, key, KeyState::default(), &mut out);
+            rebase.key(self, key, KeyState { pruned, ..KeyState::default() }, &mut out);
         }
         if out.has_written {
             clock.vector.insert(out.version);
@@ -106,6 +106,7 @@ impl SlotState {
         notes.extend(Note::updates(copy.slot, &clock, std::mem::take(&mut out.records)));
         // The edits build on the positions that the lists have now.
         notes.extend(self.lists.notes(copy.slot));
+        notes.extend((!pruned.is_empty()).then_some(Note::Pruned(copy.slot, pruned)));
         Ok(Some(out.finish(notes)))
     }
 }
@@ -127,6 +128,9 @@ impl Rebase {
             return out.adopt(key, state);
         }
         state.expand();
+        if state.len == 0 && !self.kept.includes(&state.pruned) {
+            state.assume_key_mark(state.pruned, &self.copied);
+        }
         let mut local = BTreeMap::new();
         for name in
             slot.recent_names(store, &key, head.fill.is_some()).into_iter().chain([Name::EXPIRY])

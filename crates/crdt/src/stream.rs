@@ -41,7 +41,7 @@ pub(crate) struct GroupNews {
     /// an entry stays open only if it is open on both sides.
     is_reset: bool,
     /// Whether the acknowledgements behind the cursor may be missing, because it comes with a copy or a
-    /// replaced key.
+    /// replaced key, or because they were pruned.
     lacks_history: bool,
     acknowledged: BTreeSet<EntryId>,
 }
@@ -105,6 +105,7 @@ impl SlotState {
             }
             let is_reset = has_moved_there && !has_moved_here;
             let lacks_history = !self.clock.is_confirmed()
+                || !sides.own.includes(&other.pruned)
                 || (has_moved_there && !sides.own.includes(&other.cleared));
             news.insert(
                 group,

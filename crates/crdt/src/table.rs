@@ -143,6 +143,12 @@ impl Table {
         }
     }
 
+    /// Removes the records at these addresses, and gives back the room that they took.
+    pub(crate) fn remove_all(&mut self, records: &[Record]) {
+        records.iter().for_each(|record| self.remove(record));
+        self.array.shrink_to_fit();
+    }
+
     fn on_removed(&mut self, record: &Record) {
         let (changed, elements) = record.summary();
         self.record_bytes -= RECORD_BYTES + record.len();
@@ -167,7 +173,17 @@ impl Table {
         entries.filter_map(|(_, record)| record.as_ref())
     }
 
-    /// The records with changes that `since` does not cover, by address.
+    /// The time up to which no region has changed more than `count` records of the tree after `since`.
+    pub(crate) fn time_after(&self, since: &Vector, vector: &Vector, count: usize) -> Timestamp {
+        let of_region = |Version { time, region }| {
+            let record = self.between(region, since[region], time).nth(count)?;
+            Some(record.changed()[region])
+        };
+        vector.versions().filter_map(of_region).min().unwrap_or(Timestamp(u64::MAX))
+    }
+
+    /// The records with changes that `since` does not cover, by address. Those that `vector` does not
+    /// cover may be missing.
     pub(crate) fn changed_since(&self, since: &Vector, vector: &Vector) -> Vec<&Record> {
         let mut records = Vec::new();
         for Version { time, region } in vector.versions().filter(|last| !since.covers(*last)) {

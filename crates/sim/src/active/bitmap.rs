@@ -163,7 +163,10 @@ impl World {
 
     /// Rule 30.
     pub(super) fn check_bitmap(&self, knowledge: &Knowledge, data: &Data) -> Result<(), String> {
-        if !matches!(self.plan.bitmap, Usage::Bits | Usage::BitsAndDeletions) {
+        // A concurrent change may take back a deletion that was pruned (rule 33).
+        let has_exact_deletions =
+            self.plan.bitmap == Usage::BitsAndDeletions && self.plan.prunings == 0;
+        if self.plan.bitmap != Usage::Bits && !has_exact_deletions {
             return Ok(());
         }
         let known = self.bit_writes.iter().filter(|it| knowledge.known.contains(it.id));

@@ -18,7 +18,9 @@ mod shard;
 mod spec;
 mod standby;
 
-use slotward_crdt::{CLOCK_SKEW_MS_MAX, Kind, RegionId, Timestamp};
+use std::rc::Rc;
+
+use slotward_crdt::{CLOCK_SKEW_MS_MAX, Kind, Note, Pruning, RegionId, Timestamp};
 use slotward_types::UnixMillis;
 
 use self::bitmap::{BitWrite, Usage};
@@ -75,6 +77,7 @@ struct Plan {
     commands_per_deletion: u64,
     commands: u64,
     evictions: u64,
+    prunings: u64,
     failovers: u64,
     moves: u64,
     losses: u64,
@@ -121,6 +124,7 @@ impl World {
             commands_per_deletion: random.one_of(&[12, 12, 60]),
             commands: 30 + random.below(350),
             evictions: random.one_of(&[0, 0, 10, 50]),
+            prunings: if has_v3 { [0, 0, 0, 20, 200][(seed % 5) as usize] } else { 0 },
             failovers: random.one_of(&[0, 4, 15]),
             moves: random.one_of(&[0, 0, 30]),
             losses: if is_standby { 0 } else { random.one_of(&[0, 0, 6, 25]) },
@@ -169,6 +173,10 @@ impl World {
             if self.random.chance(self.plan.evictions) {
                 let region = self.any_member();
                 self.evict(region);
+            }
+            if self.plan.prunings > 0 && self.random.chance(self.plan.prunings) {
+                let region = self.any_member();
+                self.prune(region);
             }
             let region =
                 if self.plan.is_standby { RegionId::FOUNDER.index() } else { self.any_member() };
@@ -229,6 +237,22 @@ impl World {
             self.spread_membership(region);
         }
         self.step_links(is_faulty, report)
+    }
+
+    fn prune(&mut self, region: usize) {
+        let age = self.random.one_of(&[0, 0, 50]);
+        let until = Timestamp::at(UnixMillis(self.time_in(region).0 - age));
+        let shard = &mut self.shards[region];
+        // A rebase does not repeat pruned deletions, which the specification has no place for.
+        let clock = shard.clock();
+        if clock.is_blank() || (!clock.is_confirmed() && shard.has_lost_data) {
+            return;
+        }
+        let peers = shard.counted.iter().filter(|id| **id != shard.id);
+        let known = peers.map(|id| (*id, shard.receivers[id.index()].known_writes(&slots())));
+        let pruning = Pruning { until, known: known.collect() };
+        Rc::make_mut(&mut shard.knowledge).is_pruned = true;
+        shard.apply(vec![Note::Prune(slots(), pruning)]);
     }
 
     fn change_master(&mut self, region: usize, len: usize, may_lack_data: bool) {

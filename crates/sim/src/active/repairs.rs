@@ -9,10 +9,10 @@ use super::clients::keys;
 use super::data::{Data, OBJECT, union};
 use super::spec::{Action, Knowledge, Write};
 
-/// Whether a side has a tentative removal in this key.
+/// Whether a side may have a tentative removal in this key.
 fn has_tentative_removal(writes: &[Write], side: &Knowledge, key: &KeyName) -> bool {
     let mut known = writes.iter().enumerate().filter(|(id, _)| side.known.contains(*id));
-    known.any(|(_, write)| write.key == *key && write.action.is_tentative())
+    side.is_pruned || known.any(|(_, write)| write.key == *key && write.action.is_tentative())
 }
 
 /// Rule 25: the local region writes a key or member again, which the other one has removed tentatively.

@@ -82,6 +82,8 @@ pub(super) struct Knowledge {
     pub(super) repeated: BTreeMap<usize, Version>,
     /// The writes that the region has removed tentatively.
     revocable: Vec<usize>,
+    /// Whether some removals no longer have tombstones. Those may count as tentative (rule 33).
+    pub(super) is_pruned: bool,
 }
 
 impl Knowledge {
@@ -89,6 +91,7 @@ impl Knowledge {
         self.known.merge(&other.known);
         self.removed.merge(&other.removed);
         self.repeated.extend(&other.repeated);
+        self.is_pruned |= other.is_pruned;
     }
 
     pub(super) fn version(&self, writes: &[Write], id: usize) -> Version {
@@ -167,7 +170,10 @@ impl Knowledge {
                 continue;
             }
             if is_removed {
-                expired.into_iter().for_each(|id| self.removed.insert(id));
+                // A member of the later key keeps a TTL that it has already taken over.
+                let kept = of_key(new);
+                let is_kept = |id: &usize| kept.contains(id) && !is_expiry(id);
+                expired.into_iter().filter(|id| !is_kept(id)).for_each(|id| self.removed.insert(id));
                 return Ok(());
             }
             let is_certain =
