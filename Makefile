@@ -13,7 +13,7 @@ endif
 
 .PHONY: help up down status failover check test test-all test-rest tests-only coverage fix fmt docs tidy clean build test-tools bench bench-guards \
 	growth ship package test-rules monitoring test-packages test-upgrade test-clients test-modules test-tier test-s3 conformance torture \
-	fuzz asan asan-build soak scenarios drill drill-history far test-regions test-compose test-kubernetes test-image
+	fuzz asan asan-build soak scenarios drill drill-history far test-regions test-outage test-compose test-kubernetes test-image
 
 help:
 	@echo "make up          build, then start a cluster of 6 data nodes and 3 sentinels"
@@ -34,7 +34,7 @@ help:
 	@echo
 	@echo "Long suites (tests/README.md): scenarios torture conformance soak fuzz asan drill far"
 	@echo "  drill-history monitoring test-upgrade test-clients test-s3 test-packages"
-	@echo "  test-modules test-tier test-regions test-compose test-kubernetes test-image"
+	@echo "  test-modules test-tier test-regions test-outage test-compose test-kubernetes test-image"
 
 # A local cluster
 
@@ -158,6 +158,9 @@ test-tier: build test-tools
 test-regions: build test-tools
 	@scripts/install.sh far
 	$(PYTEST) -s tests/long/regions_netns.py tests/long/active_netns.py $(if $(T),-k $(T))
+
+test-outage: build test-tools
+	MINUTES=$(or $(MINUTES),30) $(PYTEST) -s tests/long/active_outage.py
 
 monitoring: build test-tools
 	$(PYTEST) -s tests/long/prometheus_drill.py

@@ -76,6 +76,7 @@ need_test_all() {
     need npm npm
     need ip iproute2
     need shellcheck shellcheck
+    need faketime faketime
     # For the Rust SDK of the example module.
     ls /usr/lib/llvm-*/lib/libclang.so* >/dev/null 2>&1 || [ -n "${LIBCLANG_PATH:-}" ] || need clang libclang-dev
     need docker-compose docker-compose

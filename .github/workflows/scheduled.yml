@@ -30,6 +30,7 @@ jobs:
           - soak
           - test-clients
           - test-modules
+          - test-outage
           - test-packages
           - test-regions
           - test-s3

@@ -4,6 +4,7 @@ import itertools
 import json
 import os
 import pathlib
+import random
 import re
 import subprocess
 import threading
@@ -12,7 +13,7 @@ import pytest
 import redis
 
 from support import certificates, harness, shards
-from support.active import drive, settle
+from support.active import Load, drive, settle, wait_merge_version
 from support.command_table import Client
 from support.encryption import KeyFile, assert_encrypted
 from support.harness import eventually, run_binary
@@ -253,6 +254,40 @@ def test_active_regions_merge_while_versions_mix(folder):
         assert [int(west.call(*read)) for read in counts] == [2 * len(order)] * len(counts)
         for name in ("east", "west"):
             assert [step for step in range(len(order)) if west.call("EXISTS", f"{name}{step}")] == [len(order) - 1]
+
+
+@pytest.mark.parametrize("masters", [0, 2])
+def test_active_regions_upgrade_in_any_order_under_writes(folder, masters):
+    usage = subprocess.run([os.environ["OLD"], "cluster", "join", "--help"], capture_output=True, text=True)
+    if "--if-independent" not in usage.stdout:
+        pytest.skip("the old version does not have merge version 2")
+    authority = certificates.Authority(pathlib.Path(folder) / "ca")
+    regions = [Region(folder, name, authority, masters, replicas=1, options=shards.DURABLE)
+               for name in ("east", "west")]
+    east, west = regions
+    members = [(region, process) for region in regions for process in region.nodes + region.sentinels]
+    random.shuffle(members)
+    print("order:", [f"{region.name} {process.folder.name}" for region, process in members])
+    for _, process in members:
+        process.command[0] = os.environ["OLD"]
+    with east, west:
+        subprocess.run([os.environ["OLD"], "cluster", "join", "--cluster", west.nodes[0].address,
+                        "--peer", east.source], check=True)
+        with Load(regions, pause_s=0.03).running() as load:
+            for step, (region, process) in enumerate(members):
+                with disconnected(*regions * (step % 2)):
+                    drive(region, [("SETBIT", "bitmap", step, 1)])
+                    upgrade(process)
+                    region.wait_healthy()
+                eventually(lambda step=step: all(it.call("GETBIT", "bitmap", step) == 1 for it in regions), "the bit")
+            wait_merge_version(regions)
+            with disconnected(east, west):
+                drive(east, [("SETBIT", "bitmap", 100, 1)])
+                drive(west, [("SETBIT", "bitmap", 101, 1)])
+        settle(east, west)
+        load.check(west)
+        load.check_jobs(west)
+        assert west.call("BITCOUNT", "bitmap") == len(members) + 2
 
 
 def test_active_regions_enable_new_types_after_the_last_upgrade(folder):

@@ -51,6 +51,12 @@ CONFLICTS = {
     "an expired field is gone": ("HSET K b 1", "HSETEX K PX 1 FIELDS 1 a 100", "HINCRBY K a 7", "HGET K a", b"7"),
     "a surviving member keeps its TTL": (f"ZADDEX K EXAT {SOON} MEMBERS 1 1 m", "ZINCRBY K 1 m", "ZREM K m",
                                          "ZEXPIRETIME K MEMBERS 1 m", [SOON]),
+    "bits merge": ("", "SETBIT K 1 1; SETBIT K 80 1", "SETBIT K 2 1; BITFIELD K SET u4 4 15", "BITCOUNT K", 7),
+    "also in a written string": ("SET K abc", "SETRANGE K 0 X", "SETRANGE K 2 YZ", "GET K", b"XbYZ"),
+    "the later bit wins": ("", "BITFIELD K SET u8 0 255", "SETBIT K 0 0", "GET K", b"\x7f"),
+    "a new bit survives DEL": ("SETBIT K 0 1", "SETBIT K 7 1", "DEL K", "GET K", b"\x01"),
+    "but not a new string": ("SET K old", "SET K new", "SETRANGE K 0 X", "GET K", b"new"),
+    "the later APPEND wins": ("SET K a", "APPEND K b", "APPEND K c", "GET K", b"ac"),
     "HyperLogLogs unite": ("PFADD K a", "PFADD K b c", "PFADD K c d", "PFCOUNT K", 4),
     "nested members merge": (DOCUMENT, "JSON.SET K .a.x 5", """JSON.MERGE K . '{"a":{"y":6}}'""", "JSON.GET K",
                              b'{"a":{"y":6,"x":5},"l":[]}'),
@@ -256,15 +262,24 @@ def test_a_large_key_is_renamed_without_a_record_per_member(regions):
     assert west.pipeline([("HLEN", "renamed"), ("HGET", "renamed", 7), ("DEL", "renamed")]) == [60000, b"117", 1]
 
 
-def test_a_small_change_of_a_large_string_logs_little_in_the_other_region(regions):
+def test_a_small_change_of_a_large_string_sends_and_logs_little(regions):
     east, west = clients(regions)
-    east.pipeline([("SETBIT", "bitmap", 8_000_000, 1), ("EXPIREAT", "bitmap", SOON)])
+
+    def costs():
+        offsets = [client.node.info("replication")["master_repl_offset"] for client in (east, west)]
+        return [*offsets, east.node.info("regions")["region_sent_bytes"]]
+
+    east.check("SET", "string", random.randbytes(1 << 20), "EXAT", SOON)
     settle(*regions)
-    before = west.node.info("replication")["master_repl_offset"]
-    east.pipeline([("SETBIT", "bitmap", offset, 1) for offset in (0, 4_000_000, 16_000_000)])
+    before = costs()
+    for command in [("APPEND", "string", "end"), ("APPEND", "string", "more"), ("SETRANGE", "string", 500_000, "text"),
+                    ("SETBIT", "string", 16_000_000, 1), ("BITFIELD", "string", "INCRBY", "u8", 64, 1),
+                    ("EXPIREAT", "string", LATER), ("APPEND", "string", "last")]:
+        east.check(*command)
+        eventually(lambda: east.check("DEBUG", "DIGEST") == west.check("DEBUG", "DIGEST"), command)
+        assert max(after - start for start, after in zip(before, costs())) < 200_000, command
     settle(*regions)
-    assert west.node.info("replication")["master_repl_offset"] - before < 200_000
-    assert west.pipeline([("BITCOUNT", "bitmap"), ("EXPIRETIME", "bitmap"), ("DEL", "bitmap")]) == [4, SOON, 1]
+    assert west.pipeline([("EXPIRETIME", "string"), ("DEL", "string")]) == [LATER, 1]
 
 
 def test_a_region_rounds_its_own_increments_like_one_server(regions):

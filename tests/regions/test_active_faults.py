@@ -1,6 +1,9 @@
 """Failovers, slot moves, lost data, full memory, joining and leaving in active regions."""
 
+import glob
+import pathlib
 import shutil
+import time
 
 from support import shards
 from support.active import Load, active_regions, check_equal, drive, problems, settle, wait_merge_version
@@ -85,6 +88,35 @@ def test_a_key_that_has_expired_only_in_an_old_snapshot_keeps_its_newer_data(fol
         settle(east, west)
         assert sorted(west.call("HKEYS", "cart")) == [b"book", b"lamp", b"pen"]
         assert west.call("HGET", "fields", "book") == b"2"
+
+
+def test_a_region_recovers_from_a_clock_that_was_ahead_at_its_start(folder):
+    clock = pathlib.Path(folder) / "clock"
+
+    def set_clock(offset):
+        clock.with_suffix(".new").write_text(offset)
+        clock.with_suffix(".new").rename(clock)
+
+    with active_regions(folder, (0, 0), options=("--appendonly", "yes", "--appendfsync", "always")) as (east, west):
+        node = west.nodes[0]
+        drive(west, [("RPUSH", "list", "before"), ("INCR", "counter")])
+        settle(east, west)
+        with disconnected(east, west):
+            node.kill()
+            set_clock("+1h")
+            (library,) = glob.glob("/usr/lib/*/faketime/libfaketimeMT.so.1")
+            node.environment = {"LD_PRELOAD": library, "FAKETIME_TIMESTAMP_FILE": str(clock),
+                                "FAKETIME_CACHE_DURATION": "1", "DONT_FAKE_MONOTONIC": "1"}
+            node.start()
+            drive(west, [("RPUSH", "list", "ahead"), ("INCR", "counter"), ("SET", "string", "west")])
+            set_clock("+0")
+            eventually(lambda: node.call("TIME")[0] < time.time() + 2, "the correction")
+            drive(west, [("RPUSH", "list", "corrected")])
+        eventually(lambda: east.call("GET", "string"), "the writes to cross")
+        drive(east, [("RPUSH", "list", "east"), ("SET", "string", "east")])
+        settle(east, west)
+        assert west.call("LRANGE", "list", 0, -1) == b"before ahead corrected east".split()
+        assert west.call("MGET", "counter", "string") == [b"2", b"east"]
 
 
 def test_unsent_writes_survive_in_every_kind_of_file(folder):

@@ -50,12 +50,8 @@ def test_the_manual_has_a_bound_for_every_scenario_and_no_other(possible, tmp_pa
     assert {(heading, row) for heading in headings for row in guarantees.tables()[heading]} <= used
 
 
-def test_each_known_failure_has_an_example_that_can_show_it():
-    for entry in KNOWN_FAILURES:
-        example = parse(entry.example)
-        traits = [set(words.split()) for words in entry.symptoms]
-        assert planning.is_possible(example) and any(each <= example.traits() for each in traits), entry.reason
-        assert all("active" in each for each in traits), "other faults are fixed, not listed"
+def test_no_failure_is_excused():
+    assert not KNOWN_FAILURES, "faults are fixed, not listed"
 
 
 def test_a_known_failure_excuses_only_itself_and_must_keep_failing(monkeypatch):

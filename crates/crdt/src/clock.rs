@@ -5,7 +5,6 @@ use std::ops::{Index, IndexMut};
 use serde::{Deserialize, Serialize};
 use slotward_types::UnixMillis;
 
-use crate::link::CLOCK_SKEW_MS_MAX;
 use crate::plant::{Plant, planted};
 
 /// The maximum number of regions in a group. It is the length of a vector, and part of the formats.
@@ -78,6 +77,13 @@ pub struct Version {
 pub struct Vector([Timestamp; REGIONS_MAX]);
 
 impl Vector {
+    /// The vector with only this entry.
+    pub(crate) fn of(version: Version) -> Vector {
+        let mut vector = Vector::default();
+        vector.insert(version);
+        vector
+    }
+
     pub(crate) fn covers(&self, version: Version) -> bool {
         version.time <= self[version.region]
     }
@@ -240,19 +246,6 @@ impl Clock {
         // An earlier point that was never confirmed still marks where writes may be missing.
         let written = self.vector[self.identity.region];
         self.resumed.get_or_insert(Resumed { written, floor: self.floor, is_blank: false });
-    }
-
-    /// The clock of a slot that was resumed at a time that other regions would refuse, as if that had
-    /// been at `now`. That is safe as long as no write or heartbeat has used the wrong time.
-    pub(crate) fn corrected(&self, now: Timestamp) -> Option<Clock> {
-        let is_ahead = |time: Timestamp| time.millis().0 - now.millis().0 > CLOCK_SKEW_MS_MAX;
-        let mut resumed = self.resumed?;
-        if !is_ahead(self.floor) || planted(Plant::KeepsWrongFloor) {
-            return None;
-        }
-        let floor = Clock { floor: Timestamp(0), ..*self }.next_version(now).time;
-        resumed.floor = resumed.floor.min(floor);
-        (!is_ahead(floor)).then_some(Clock { floor, resumed: Some(resumed), ..*self })
     }
 
     /// Whether the slot may exchange deltas.

@@ -6,7 +6,7 @@ use crate::element::Element;
 use crate::metadata::SlotState;
 use crate::name::{KeyName, Kind, Name};
 use crate::plant::{Plant, planted};
-use crate::record::Record;
+use crate::record::{Fill, Record};
 
 impl SlotState {
     /// Whether a key is missing because of a tentative deletion that may yet be revoked.
@@ -46,7 +46,10 @@ impl SlotState {
         let element = match expiry.kind {
             _ if self.clock.is_confirmed() => return false,
             Kind::Expiry => self.head(key).expiry,
-            _ => self.table().member(key, expiry).unwrap_or_default(),
+            _ => {
+                let filled = || self.head(key).fill.map(Fill::element);
+                self.table().member(key, expiry).or_else(filled).unwrap_or_default()
+            }
         };
         element.assignment.is_some() && self.is_unconfirmed(&element.changed)
     }

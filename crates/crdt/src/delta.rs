@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
-use serde_bytes::ByteBuf;
+use serde_bytes::{ByteBuf, Bytes};
 use slotward_types::{Slot, slot_of};
 
 use crate::clock::{Progress, RegionId, Timestamp, Vector, Version};
@@ -158,6 +158,13 @@ impl Delta {
         matches!(self.extent, Extent::Copy(_))
     }
 
+    /// Whether it lists all keys of the slot, so that merging it visits the receiver's too.
+    pub fn has_all_keys(&self) -> bool {
+        let first =
+            self.chunks.first().map(|chunk| postcard::from_bytes::<Item<(u16, &Bytes)>>(chunk));
+        self.is_copy() || matches!(first, Some(Ok(Item::Pruned(_))))
+    }
+
     /// The approximate encoded size.
     pub fn bytes(&self) -> usize {
         size_of::<Vector>() + self.chunks.iter().map(|chunk| chunk.len()).sum::<usize>()
@@ -229,7 +236,8 @@ impl Delta {
                 match (item, &mut current) {
                     (Item::Key(key, cleared, len), _) if slot_of(&key.name) == self.slot => {
                         let definite = cleared;
-                        let state = KeyState { cleared, definite, len, pruned, ..KeyState::default() };
+                        let state =
+                            KeyState { cleared, definite, len, pruned, ..KeyState::default() };
                         if let Some((key, state)) = current.replace((key, state)) {
                             visit(key, state);
                         }

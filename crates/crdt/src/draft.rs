@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use crate::clock::Version;
 use crate::delta::KeyState;
 use crate::element::{Element, Precedence, Sides};
 use crate::name::{KeyName, Kind, Name, decode_expiry};
@@ -106,11 +107,13 @@ impl Draft {
     }
 
     /// Whether any of this side's data has survived.
-    pub(crate) fn has_data_of(&self, side: &KeyState) -> bool {
+    pub(crate) fn has_data_of(&self, side: &KeyState, merge: Version) -> bool {
         side.elements.iter().any(|(name, element)| {
-            let merged = self.state.elements.get(name);
+            let Some(merged) = self.state.elements.get(name) else { return false };
+            // Rule 23: a new union has the data of both sides.
+            let is_united = merged.is_sketch() && merged.is_all_from(merge) && element.is_sketch();
             (name.kind.is_data() || name.kind == Kind::Patch)
-                && merged.is_some_and(|merged| merged.shares_term(element))
+                && (merged.shares_term(element) || is_united)
         })
     }
 

@@ -199,9 +199,14 @@ impl Element {
         self.has_precedence(Precedence::Blank)
     }
 
+    /// Whether this is a HyperLogLog.
+    pub(crate) fn is_sketch(&self) -> bool {
+        self.has_precedence(Precedence::Union)
+    }
+
     /// Counters and HyperLogLogs merge by their values, which a patch would change in one region only.
     pub(crate) fn accepts_patches(&self) -> bool {
-        !self.is_sum() && !self.has_precedence(Precedence::Union)
+        !self.is_sum() && !self.is_sketch()
     }
 
     /// The value of an element that is not a sum.

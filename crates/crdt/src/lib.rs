@@ -16,6 +16,7 @@
 //! - `patch`, `patched` and `prefix`: changes to a part of a string.
 //! - `note` and `metadata`: its way to replicas and files.
 //! - `link`, `recovery` and `rebase`: subscriptions, and what follows a loss of data.
+//! - `shift`: what follows a start with a wrong clock.
 
 mod amount;
 mod clock;
@@ -39,6 +40,8 @@ mod prune;
 mod rebase;
 mod record;
 mod recovery;
+mod shift;
+mod short;
 mod store;
 mod stream;
 mod table;
@@ -50,7 +53,7 @@ pub use clock::{
 };
 pub use delta::Delta;
 pub use element::Precedence;
-pub use link::{Batch, CLOCK_SKEW_MS_MAX, LinkId, Receiver, Sender, Subscription, Visit, may_send};
+pub use link::{Batch, CLOCK_SKEW_MS_MAX, LinkId, Receiver, Sender, Subscription, may_send};
 pub use merge::{MergeOptions, Merged};
 pub use metadata::{Metadata, SlotState, Snapshot};
 pub use name::{
@@ -92,5 +95,31 @@ impl From<postcard::Error> for Error {
 
 /// Appends the encoding of `value` to `out`.
 fn encode(value: &impl serde::Serialize, out: &mut Vec<u8>) {
-    postcard::to_io(value, out).expect("writing to memory cannot fail");
+    /// Appends without the checks of `std::io::Write`, which cost more than most fields.
+    struct Appender<'a>(&'a mut Vec<u8>);
+
+    impl postcard::ser_flavors::Flavor for Appender<'_> {
+        type Output = ();
+
+        #[inline]
+        fn try_push(&mut self, byte: u8) -> postcard::Result<()> {
+            self.0.push(byte);
+            Ok(())
+        }
+
+        #[inline]
+        fn try_extend(&mut self, bytes: &[u8]) -> postcard::Result<()> {
+            match bytes {
+                [byte] => self.0.push(*byte),
+                _ => self.0.extend_from_slice(bytes),
+            }
+            Ok(())
+        }
+
+        fn finalize(self) -> postcard::Result<()> {
+            Ok(())
+        }
+    }
+
+    postcard::serialize_with_flavor(value, Appender(out)).expect("writing to memory cannot fail");
 }

@@ -12,7 +12,7 @@ use crate::delta::{Delta, Extent};
 use crate::list::View;
 use crate::merge::{MergeOptions, Merged};
 use crate::metadata::{Metadata, SlotState};
-use crate::note::{Note, ProgressGroups};
+use crate::note::Note;
 use crate::plant::{Plant, planted};
 use crate::prefix::SentStrings;
 use crate::recovery::{Recovery, Report};
@@ -52,7 +52,7 @@ pub struct Subscription {
 pub struct Batch {
     /// The last subscription that the source had received.
     pub serial: u64,
-    /// At most one per slot.
+    /// Those of one slot are in order.
     pub deltas: Vec<Delta>,
     /// Valid after the deltas.
     heartbeats: Vec<(Progress, SlotRanges)>,
@@ -61,6 +61,11 @@ pub struct Batch {
 }
 
 impl Batch {
+    /// Whether there is nothing to send.
+    pub fn is_empty(&self) -> bool {
+        self.deltas.is_empty() && self.heartbeats.is_empty() && self.rejected.is_empty()
+    }
+
     /// The slots that have a heartbeat.
     pub fn heartbeat_slots(&self) -> SlotRanges {
         let mut all = SlotRanges::new();
@@ -98,23 +103,24 @@ struct Served {
     serial: u64,
 }
 
-/// The result of [`Sender::visit`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Visit {
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Visit {
     /// The batch has all there is to send for the slot.
     Done,
-    /// Lock the slot, and visit it again with a store.
-    NeedsStore,
+    /// Lock the slot, and visit it again with a store. The field is the time of its last write.
+    NeedsStore(Timestamp),
 }
 
 /// The source's end of a link.
 pub struct Sender {
     peer: RegionId,
     slots: Vec<Option<Served>>,
+    /// By slot: its revision at the last complete visit.
     revisions: Vec<u32>,
+    /// By slot: whether its writes up to that revision have been sent, and it is not known to be due.
+    is_current: Vec<bool>,
     batch: Batch,
     batch_bytes: usize,
-    heartbeats: ProgressGroups,
     sent: SentStrings,
 }
 
@@ -125,9 +131,9 @@ impl Sender {
             peer,
             slots: vec![None; metadata.slot_count()],
             revisions: vec![0; metadata.slot_count()],
+            is_current: vec![false; metadata.slot_count()],
             batch: Batch::default(),
             batch_bytes: 0,
-            heartbeats: ProgressGroups::default(),
             sent: SentStrings::default(),
         }
     }
@@ -148,6 +154,7 @@ impl Sender {
         self.batch.serial = subscription.serial;
         for slot in subscription.removed.slots() {
             self.slots[slot.index()] = None;
+            self.is_current[slot.index()] = false;
         }
         for (slot, wanted, report) in subscription.added {
             let Some(clock) = metadata.clock(slot).filter(|_| owned.contains(slot)) else {
@@ -158,50 +165,94 @@ impl Sender {
             let Subscription { serial, .. } = subscription;
             self.slots[slot.index()] =
                 Some(Served { wanted, since: report.vector, floor: clock.floor, serial });
+            self.revisions[slot.index()] = metadata.revision(slot).wrapping_sub(1);
         }
     }
 
     /// Ends a slot's subscription, for example because it has moved.
     pub fn reject(&mut self, slot: Slot) {
         self.slots[slot.index()] = None;
+        self.is_current[slot.index()] = false;
         self.batch.rejected.push(slot);
     }
 
-    /// The slots to visit: those that have changed, or all for a heartbeat.
-    pub fn due_slots(&mut self, metadata: &Metadata, with_heartbeat: bool) -> Vec<Slot> {
+    /// The slots that need a visit with a store. If there are none, the batches so far lead to the state
+    /// that all slots had when the call began (rule 35).
+    ///
+    /// They are in the order of their last writes, so that a queue follows its jobs even where the order
+    /// is not certain.
+    pub fn lacking_slots(
+        &mut self,
+        metadata: &Metadata,
+        is_owned: impl Fn(Slot) -> bool,
+    ) -> Vec<Slot> {
+        let mut lacking = Vec::new();
+        for slot in self.due_slots(metadata) {
+            if !is_owned(slot) {
+                self.reject(slot);
+            } else if let Ok(Visit::NeedsStore(written_at)) = self.visit_once(slot, metadata, None)
+            {
+                lacking.push((written_at, slot));
+            }
+        }
+        lacking.sort_unstable();
+        lacking.into_iter().map(|(_, slot)| slot).collect()
+    }
+
+    /// The slots that have changed since their last complete visit.
+    fn due_slots(&mut self, metadata: &Metadata) -> Vec<Slot> {
         let mut due = Vec::new();
         for (slot, seen) in Slot::all().zip(&mut self.revisions) {
             let revision = metadata.revision(slot);
-            let has_changed = std::mem::replace(seen, revision) != revision;
-            if (has_changed || with_heartbeat) && self.slots[slot.index()].is_some() {
-                due.push(slot);
+            if *seen == revision {
+                continue;
+            }
+            self.is_current[slot.index()] = false;
+            match self.slots[slot.index()] {
+                Some(_) => due.push(slot),
+                None => *seen = revision,
             }
         }
         due
     }
 
-    /// Adds what the receiver lacks of an owned slot to the batch.
+    /// Adds what the receiver lacks of an owned and locked slot to the batch.
     ///
     /// # Errors
     ///
-    /// If a copy is due, and the slot has a key that cannot be merged.
+    /// If all keys are due, and the slot has one that cannot be merged.
     pub fn visit(
         &mut self,
         slot: Slot,
         metadata: &Metadata,
+        store: &dyn Store,
+    ) -> Result<(), Error> {
+        self.visit_once(slot, metadata, Some(store)).map(drop)
+    }
+
+    /// Only building a delta can fail.
+    fn visit_once(
+        &mut self,
+        slot: Slot,
+        metadata: &Metadata,
         store: Option<&dyn Store>,
-        with_heartbeat: bool,
     ) -> Result<Visit, Error> {
-        let visit_state = |state: &SlotState| self.visit_state(slot, state, store, with_heartbeat);
+        // Read first, so that a write in between leaves the slot due.
+        let revision = metadata.revision(slot);
+        let visit_state = |state: &SlotState| self.visit_state(slot, state, store);
         let visit = match store {
             // Building a delta may take long, and heartbeats need the mutex.
             Some(_) => metadata.clone_for_delta(slot).as_ref().map(visit_state),
             None => metadata.read(slot, visit_state),
         };
-        visit.unwrap_or_else(|| {
+        let visit = visit.unwrap_or_else(|| {
             self.reject(slot);
             Ok(Visit::Done)
-        })
+        })?;
+        if visit == Visit::Done || planted(Plant::EndsStepEarly) {
+            self.revisions[slot.index()] = revision;
+        }
+        Ok(visit)
     }
 
     fn visit_state(
@@ -209,7 +260,6 @@ impl Sender {
         slot: Slot,
         state: &SlotState,
         store: Option<&dyn Store>,
-        with_heartbeat: bool,
     ) -> Result<Visit, Error> {
         let clock = &state.clock;
         let Some(served) = &mut self.slots[slot.index()] else { return Ok(Visit::Done) };
@@ -224,7 +274,7 @@ impl Sender {
         // The receiver has its own writes.
         served.since[self.peer] = clock.vector[self.peer];
         if served.wanted == Wanted::Copy || !served.since.includes(&clock.vector) {
-            let Some(store) = store else { return Ok(Visit::NeedsStore) };
+            let Some(store) = store else { return Ok(Visit::NeedsStore(clock.vector.latest())) };
             let store = &View::new(store, state);
             self.sent.serial = served.serial;
             let delta = if served.wanted == Wanted::Copy {
@@ -237,10 +287,18 @@ impl Sender {
             self.batch_bytes += delta.bytes();
             self.batch.deltas.push(delta);
         }
-        if with_heartbeat {
-            self.heartbeats.insert(slot, &clock.progress);
-        }
+        self.is_current[slot.index()] = true;
         Ok(Visit::Done)
+    }
+
+    /// Adds a heartbeat to the batch, for the slots whose earlier writes have all been sent. It must
+    /// have been made before the last call of [`Sender::lacking_slots`].
+    pub fn add_heartbeat(&mut self, groups: &[(Progress, SlotRanges)]) {
+        for (progress, slots) in groups {
+            let current = slots.slots().filter(|slot| self.is_current[slot.index()]);
+            let slots = SlotRanges::from_iter(current);
+            self.batch.heartbeats.extend((!slots.is_empty()).then_some((*progress, slots)));
+        }
     }
 
     /// Whether the receiver has subscribed to the slot.
@@ -265,15 +323,11 @@ impl Sender {
         self.batch_bytes
     }
 
-    /// Takes the batch, unless it is empty.
-    pub fn take_batch(&mut self) -> Option<Batch> {
+    /// Takes the batch, which may be empty.
+    pub fn take_batch(&mut self) -> Batch {
         let next = Batch { serial: self.batch.serial, ..Batch::default() };
-        let mut batch = std::mem::replace(&mut self.batch, next);
-        batch.heartbeats = self.heartbeats.take();
         self.batch_bytes = 0;
-        let is_empty =
-            batch.deltas.is_empty() && batch.heartbeats.is_empty() && batch.rejected.is_empty();
-        (!is_empty).then_some(batch)
+        std::mem::replace(&mut self.batch, next)
     }
 }
 
@@ -298,7 +352,12 @@ impl Receiver {
     /// A receiver without subscriptions.
     pub fn new(peer: RegionId, metadata: &Metadata) -> Receiver {
         let count = metadata.slot_count();
-        Receiver { peer, slots: vec![None; count], known: vec![Vector::default(); count], serial: 0 }
+        Receiver {
+            peer,
+            slots: vec![None; count],
+            known: vec![Vector::default(); count],
+            serial: 0,
+        }
     }
 
     /// The writes that the other region is known to have in all of these slots.
@@ -320,7 +379,13 @@ impl Receiver {
         let mut added = Vec::new();
         let mut removed = Vec::new();
         for (slot, current) in Slot::all().zip(&mut self.slots) {
-            let clock = slots.contains(slot).then(|| metadata.clock(slot)).flatten();
+            let is_wanted = slots.contains(slot);
+            let is_streaming =
+                current.is_some_and(|it| it.link == link && it.wanted == Wanted::Deltas);
+            if is_wanted && is_streaming && metadata.is_confirmed(slot) {
+                continue;
+            }
+            let clock = is_wanted.then(|| metadata.clock(slot)).flatten();
             let Some(clock) = clock else {
                 removed.extend(current.take_if(|current| current.link == link).map(|_| slot));
                 continue;
@@ -381,17 +446,16 @@ impl Receiver {
                 self.slots[slot.index()] = None;
             }
         }
-        let mut accepted = ProgressGroups::default();
+        let mut groups = Vec::new();
         for (progress, slots) in &batch.heartbeats {
-            for slot in slots.intersection(owned).slots() {
-                let is_confirmed = metadata.read(slot, |state| state.clock.is_confirmed());
-                if self.accepts(link, batch.serial, slot) && is_confirmed == Some(true) {
-                    accepted.insert(slot, progress);
-                    self.known[slot.index()] = progress.heard;
-                }
-            }
+            let is_accepted = |slot: &Slot| {
+                self.accepts(link, batch.serial, *slot) && metadata.is_confirmed(*slot)
+            };
+            let slots: SlotRanges = slots.intersection(owned).slots().filter(is_accepted).collect();
+            slots.slots().for_each(|slot| self.known[slot.index()] = progress.heard);
+            groups.extend((!slots.is_empty()).then_some((*progress, slots)));
         }
-        Some(accepted.take()).filter(|groups| !groups.is_empty()).map(Note::Advance)
+        (!groups.is_empty()).then_some(Note::Advance(groups))
     }
 
     /// Accepts nothing more from a link. A region may stop counting another only after all of its

@@ -12,6 +12,7 @@ use crate::metadata::SlotState;
 use crate::name::{KeyName, Kind, Name};
 use crate::note::Note;
 use crate::positions::{Position, Positions, Span, Splice};
+use crate::shift::Shift;
 use crate::store::{Edit, ListEdit, Store};
 
 /// The number of elements that are read at once.
@@ -36,6 +37,15 @@ impl Lists {
             lists.remove(key);
         }
         self.0.take_if(|lists| lists.is_empty());
+    }
+
+    pub(crate) fn shifted(&self, shift: Shift) -> Lists {
+        let mut lists = Lists::default();
+        for (key, positions) in self.0.iter().flat_map(|lists| lists.iter()) {
+            let spans = positions.spans().map(|span| Splice::Insert(span.shifted(shift)));
+            lists.apply(key, &Vec::from_iter(spans));
+        }
+        lists
     }
 
     /// The notes that restore all positions.

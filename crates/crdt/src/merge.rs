@@ -459,9 +459,11 @@ impl SlotState {
                 .map(|side| side.member_expiry(name))
                 .collect()
         });
+        let version = out.version;
         draft.resolve_expiry(out, |draft| {
-            let own = own.expiry().filter(|_| untouched.is_some() || draft.has_data_of(&own));
-            own.max(other.expiry().filter(|_| draft.has_data_of(&other)))
+            let has_own_data = untouched.is_some() || draft.has_data_of(&own, version);
+            let own = own.expiry().filter(|_| has_own_data);
+            own.max(other.expiry().filter(|_| draft.has_data_of(&other, version)))
         });
         if out.options.has_v3 {
             draft.bound_expiry(&own, &other, sides, out);

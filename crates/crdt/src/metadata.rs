@@ -4,7 +4,7 @@
 //! the keyspace. Heartbeats and garbage collection do not, so a busy slot cannot delay them.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicIsize, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicIsize, AtomicU32, Ordering};
 
 use parking_lot::Mutex;
 use slotward_topology::SlotRanges;
@@ -16,6 +16,7 @@ use crate::name::KeyName;
 use crate::note::{Note, ProgressGroups};
 use crate::record::{Head, Record};
 use crate::recovery::Recovery;
+use crate::shift::Shift;
 use crate::store::Store;
 use crate::table::{EMPTY, Table};
 use crate::write::{Change, Writer};
@@ -26,7 +27,7 @@ pub struct SlotState {
     /// What the slot knows about each region.
     pub clock: Clock,
     /// Shared with snapshots, and copied if it changes before they have written it.
-    table: Option<Arc<Table>>,
+    pub(crate) table: Option<Arc<Table>>,
     pub(crate) lists: Lists,
     /// No other region has this one's later writes. It is not logged, so it covers all writes that
     /// come from a log.
@@ -76,13 +77,10 @@ impl SlotState {
 
     fn collect(&mut self, limit: usize) -> usize {
         // A table that a snapshot still needs would have to be copied.
-        let Some(table) = self.table.as_ref().filter(|table| Arc::strong_count(table) == 1) else {
-            return 0;
-        };
-        let stable = self.clock.progress.stable;
-        let garbage = table.garbage(&self.clock.vector, stable, limit);
-        self.edit_table(|table| garbage.iter().for_each(|record| table.collect(record, stable)));
-        garbage.len()
+        let Some(table) = self.table.as_mut().and_then(Arc::get_mut) else { return 0 };
+        let count = table.collect(&self.clock.vector, self.clock.progress.stable, limit);
+        self.table.take_if(|table| table.is_empty());
+        count
     }
 
     /// Whether the key has changed recently.
@@ -113,8 +111,11 @@ impl SlotState {
 #[derive(Debug)]
 pub struct Metadata {
     slots: Box<[Mutex<Option<SlotState>>]>,
-    /// Changes with a slot's vector, so that senders find the changed slots without locking.
+    /// Changes with a slot's vector and its recovery, so that senders find the changed slots without
+    /// locking.
     revisions: Box<[AtomicU32]>,
+    /// A copy of [`Clock::is_confirmed`], which links read with each heartbeat.
+    confirmed: Box<[AtomicBool]>,
     bytes: AtomicIsize,
     open_slots: AtomicIsize,
 }
@@ -131,6 +132,7 @@ impl Metadata {
         Metadata {
             slots: (0..slots).map(|_| Mutex::default()).collect(),
             revisions: (0..slots).map(|_| AtomicU32::default()).collect(),
+            confirmed: (0..slots).map(|_| AtomicBool::default()).collect(),
             bytes: AtomicIsize::new(0),
             open_slots: AtomicIsize::new(0),
         }
@@ -159,6 +161,16 @@ impl Metadata {
         self.revisions[slot.index()].store(self.revision(slot).wrapping_add(1), Ordering::Relaxed);
     }
 
+    pub(crate) fn is_confirmed(&self, slot: Slot) -> bool {
+        self.confirmed[slot.index()].load(Ordering::Relaxed)
+    }
+
+    /// Call with the slot's mutex held.
+    fn on_recovery_step(&self, slot: Slot, is_confirmed: bool) {
+        self.confirmed[slot.index()].store(is_confirmed, Ordering::Relaxed);
+        self.bump_revision(slot);
+    }
+
     /// Calls `read` if the slot has metadata.
     pub fn read<R>(&self, slot: Slot, read: impl FnOnce(&SlotState) -> R) -> Option<R> {
         self.slots[slot.index()].lock().as_ref().map(read)
@@ -179,8 +191,12 @@ impl Metadata {
 
     fn edit_clocks(&self, slots: &SlotRanges, mut edit: impl FnMut(Slot, &mut Clock)) {
         for slot in slots.slots() {
-            if let Some(state) = &mut *self.slots[slot.index()].lock() {
-                edit(slot, &mut state.clock);
+            if let Some(SlotState { clock, .. }) = &mut *self.slots[slot.index()].lock() {
+                let before = (clock.floor, clock.is_confirmed());
+                edit(slot, clock);
+                if before != (clock.floor, clock.is_confirmed()) {
+                    self.on_recovery_step(slot, clock.is_confirmed());
+                }
             }
         }
     }
@@ -204,7 +220,7 @@ impl Metadata {
         self.bytes.fetch_add(bytes(&new) - bytes(&state), Ordering::Relaxed);
         let opened = isize::from(new.is_some()) - isize::from(state.is_some());
         self.open_slots.fetch_add(opened, Ordering::Relaxed);
-        self.bump_revision(slot);
+        self.on_recovery_step(slot, new.as_ref().is_some_and(|it| it.clock.is_confirmed()));
         std::mem::replace(&mut state, new)
     }
 
@@ -245,17 +261,17 @@ impl Metadata {
         // Adjacent slots usually have the same progress, before and after.
         let mut last = None;
         self.edit_clocks(slots, |slot, clock| {
-            if recovery.starts_second_round(slot, clock, regions) {
-                // The new floor makes the links ask for new reports.
-                clock.resume(now);
-                asked_again.push(slot);
-            }
-            if recovery.is_intact(slot, clock, regions) {
+            if !clock.is_confirmed() {
+                if recovery.starts_second_round(slot, clock, regions) {
+                    // The new floor makes the links ask for new reports.
+                    clock.resume(now);
+                    asked_again.push(slot);
+                }
+                if !recovery.is_intact(slot, clock, regions) {
+                    return;
+                }
                 clock.resumed = None;
                 confirmed.push(slot);
-            }
-            if !clock.is_confirmed() {
-                return;
             }
             recovery.forget(slot);
             match &last {
@@ -282,14 +298,16 @@ impl Metadata {
     /// Rule 29: whether any of these slots has started at a time that is far ahead of `now`, and can
     /// still forget it.
     pub fn has_started_ahead(&self, slots: &SlotRanges, now: Timestamp) -> bool {
-        slots.slots().any(|slot| self.clock(slot).is_some_and(|it| it.corrected(now).is_some()))
+        slots
+            .slots()
+            .any(|slot| self.clock(slot).and_then(|it| Shift::for_clock(&it, now)).is_some())
     }
 
     /// The notes that make those slots start at `now` instead. No write may be in progress.
     pub fn correct_start(&self, slots: &SlotRanges, now: Timestamp) -> Vec<Note> {
         let Snapshot(states) = self.snapshot(slots);
         let correct = |(slot, state): (Slot, SlotState)| {
-            Some((slot, SlotState { clock: state.clock.corrected(now)?, ..state }))
+            Some((slot, Shift::for_clock(&state.clock, now)?.state(state)))
         };
         Snapshot(states.into_iter().filter_map(correct).collect()).into_notes().collect()
     }
@@ -377,7 +395,9 @@ impl Snapshot {
                 .into_iter()
                 .chain(updates.into_iter().flatten())
                 .chain(lists.notes(slot))
-                .chain((pruned.latest() > clock.progress.stable).then_some(Note::Pruned(slot, pruned)))
+                .chain(
+                    (pruned.latest() > clock.progress.stable).then_some(Note::Pruned(slot, pruned)),
+                )
         })
     }
 }

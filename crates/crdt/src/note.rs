@@ -4,6 +4,7 @@
 //! commands that change the values.
 
 use serde::{Deserialize, Serialize};
+use serde_bytes::Bytes;
 use slotward_topology::SlotRanges;
 use slotward_types::Slot;
 
@@ -18,6 +19,9 @@ use crate::{Error, encode};
 /// The start of an encoded note. The format's version follows.
 pub const NOTE_PREFIX: &[u8] = b"crdt";
 const FORMAT_VERSION: u8 = 1;
+/// An update as a [`ShortUpdate`]. It needs merge version 3.
+const SHORT_FORMAT_VERSION: u8 = 2;
+const USUAL_BYTES_MAX: usize = 224;
 /// The size at which the records of an update continue in another note.
 const NOTE_BYTES: usize = 256 << 10;
 
@@ -28,7 +32,7 @@ pub enum Note {
     Update {
         /// The slot of all records.
         slot: Slot,
-        /// The slot's vector afterwards.
+        /// The entries of the slot's vector that have changed, or all.
         vector: Vector,
         /// The timestamp up to which the records may have been collected.
         stable: Timestamp,
@@ -57,6 +61,15 @@ pub enum Note {
     Pruned(Slot, Vector),
 }
 
+/// A slot, its vector and stable timestamp unless they do not matter, and records as they are in memory.
+type ShortUpdate<'a> = (Slot, Option<(Vector, Timestamp)>, Vec<&'a Bytes>);
+
+fn versions_of(records: &[Record]) -> Vector {
+    let mut vector = Vector::default();
+    records.iter().for_each(|record| vector.merge(&record.changed()));
+    vector
+}
+
 impl Note {
     /// At least one update, and more if the records are large.
     pub(crate) fn updates(slot: Slot, clock: &Clock, records: Vec<Record>) -> Vec<Note> {
@@ -71,14 +84,35 @@ impl Note {
 
     /// The bytes for the log or a snapshot.
     pub fn encode(&self) -> Vec<u8> {
-        const USUAL_BYTES_MAX: usize = 224;
         let mut bytes = Vec::with_capacity(USUAL_BYTES_MAX);
         bytes.extend_from_slice(NOTE_PREFIX);
         encode(&(FORMAT_VERSION, self), &mut bytes);
         bytes
     }
 
-    /// The inverse of [`Note::encode`].
+    /// Like [`Note::encode`], for nodes that all have merge version 3.
+    pub fn encode_short(&self) -> Vec<u8> {
+        let Note::Update { slot, vector, stable, records } = self else { return self.encode() };
+        // The stable timestamp matters only for what a record has kept from earlier writes.
+        let is_implied =
+            records.iter().all(Record::replaces_key) && versions_of(records) == *vector;
+        let clock = (!is_implied).then_some((vector, stable));
+        let mut bytes = Vec::with_capacity(USUAL_BYTES_MAX);
+        bytes.extend_from_slice(NOTE_PREFIX);
+        encode(&(SHORT_FORMAT_VERSION, slot, clock, records.len()), &mut bytes);
+        records.iter().for_each(|record| encode(&Bytes::new(record.bytes()), &mut bytes));
+        bytes
+    }
+
+    fn decode_short(bytes: &[u8]) -> Result<Note, Error> {
+        let (slot, clock, records): ShortUpdate<'_> = postcard::from_bytes(bytes)?;
+        let records = records.into_iter().map(|bytes| Record::decode(bytes));
+        let records: Vec<Record> = records.collect::<Result<_, _>>()?;
+        let (vector, stable) = clock.unwrap_or_else(|| (versions_of(&records), Timestamp(0)));
+        Ok(Note::Update { slot, vector, stable, records })
+    }
+
+    /// The inverse of [`Note::encode`] and [`Note::encode_short`].
     ///
     /// # Errors
     ///
@@ -86,6 +120,7 @@ impl Note {
     pub fn decode(bytes: &[u8]) -> Result<Note, Error> {
         match bytes.strip_prefix(NOTE_PREFIX) {
             Some([FORMAT_VERSION, rest @ ..]) => Ok(postcard::from_bytes(rest)?),
+            Some([SHORT_FORMAT_VERSION, rest @ ..]) => Note::decode_short(rest),
             Some([version, ..]) => Err(Error::Damaged(format!("unknown format version {version}"))),
             _ => Err(Error::Damaged("invalid note".to_owned())),
         }
@@ -180,8 +215,10 @@ mod tests {
         metadata.apply(&open);
         write().unwrap();
 
-        for bytes in metadata.snapshot(&slots).into_notes().map(|note| note.encode()) {
-            assert_eq!(Note::decode(&bytes).unwrap().encode(), bytes);
+        let encodings =
+            |note: Note| [note.encode(), note.encode_short()].map(|it| (it, note.encode()));
+        for (bytes, long) in metadata.snapshot(&slots).into_notes().flat_map(encodings) {
+            assert_eq!(Note::decode(&bytes).unwrap().encode(), long);
             for bit in 0..8 * bytes.len() {
                 assert!(Note::decode(&bytes[..bit / 8]).is_err());
                 let mut damaged = bytes.clone();

@@ -112,6 +112,8 @@ plants! {
     PrunesMarks,
     /// Rule 34: a counter's tombstone is pruned while its run may still grow.
     PrunesOpenRuns,
+    /// Rule 35: a step ends although a slot was skipped.
+    EndsStepEarly,
 }
 
 #[cfg(feature = "plants")]

@@ -8,9 +8,10 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::clock::{RegionId, Version};
+use crate::clock::{RegionId, Timestamp, Version};
 use crate::name::{Kind, Name};
 use crate::plant::{Plant, planted};
+use crate::shift::Shift;
 
 /// The number of spans at which a chunk is split. The simulator must reach it.
 const CHUNK_SPANS_MAX: usize = if cfg!(feature = "plants") { 2 } else { 128 };
@@ -28,6 +29,16 @@ impl Position {
         let (stamp, index) = name.member.split_first_chunk()?;
         let stamp = i64::from_be_bytes(*stamp) ^ i64::MIN;
         Some(Position { stamp, index: u32::from_be_bytes(index.try_into().ok()?) })
+    }
+
+    /// The position that its push would have had with a shifted version.
+    pub(crate) fn shifted(self, shift: Shift) -> Position {
+        let packed = self.stamp.unsigned_abs();
+        let region_bits = packed & ((1 << REGION_BITS) - 1);
+        let Ok(region) = RegionId::try_from(region_bits as u8) else { return self };
+        let time = shift.version(Version { time: Timestamp(packed >> REGION_BITS), region }).time;
+        let stamp = (time.0 << REGION_BITS | region_bits).cast_signed();
+        Position { stamp: if self.stamp < 0 { stamp.wrapping_neg() } else { stamp }, ..self }
     }
 
     /// Names sort like positions.
@@ -62,6 +73,10 @@ impl Span {
     /// The positions of a list that is older than the region's membership.
     pub(crate) fn initial(region: RegionId, len: usize) -> Span {
         Span { stamp: region.index() as i64, first: 0, len: len as u32 }
+    }
+
+    pub(crate) fn shifted(self, shift: Shift) -> Span {
+        Span { stamp: self.at(0).shifted(shift).stamp, ..self }
     }
 
     pub(crate) fn single(Position { stamp, index }: Position) -> Span {

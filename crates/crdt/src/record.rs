@@ -12,6 +12,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::clock::{Timestamp, Vector, Version};
 use crate::element::{Element, Precedence};
 use crate::name::{KeyName, Kind, Name};
+use crate::short::Short;
 use crate::{Error, encode};
 
 /// Room for the usual record, besides its names.
@@ -105,7 +106,8 @@ impl Head {
 /// A database, a key, and a field or member unless the record is the key's head.
 type Address<'a> = (u16, &'a Bytes, Option<(Kind, &'a Bytes)>);
 
-/// An encoded address, the versions of the last changes, a [`Head`] or an [`Element`], and a trailer.
+/// An encoded address and a body. That is [`Short`], or has the versions of the last changes, a [`Head`]
+/// or an [`Element`], and a trailer.
 ///
 /// Records compare by address. Those of one key are adjacent, with the head first.
 #[derive(Debug, Clone)]
@@ -116,59 +118,80 @@ pub struct Record {
     bytes: Arc<[u8]>,
 }
 
+/// The hash by which a key's records are sorted.
+pub(crate) fn key_hash(name: &[u8]) -> u32 {
+    xxh3_64(name) as u32
+}
+
+/// Appends a body in the long form.
+fn encode_body(changed: Vector, body: &impl Serialize, trailer: &Trailer, out: &mut Vec<u8>) {
+    encode(&(changed, body), out);
+    if *trailer != Trailer::default() {
+        encode(trailer, out);
+    }
+}
+
+fn encode_head(mut head: Head, out: &mut Vec<u8>) {
+    let trailer = Trailer {
+        mark: head.expiry.mark.take(),
+        definite: (head.definite != head.cleared).then_some(head.definite),
+        created_at: head.created_at,
+    };
+    encode_body(head.changed(), &head, &trailer, out);
+}
+
+fn encode_member(mut element: Element, out: &mut Vec<u8>) {
+    let changed = std::mem::take(&mut element.changed);
+    let trailer = Trailer { mark: element.mark.take(), ..Trailer::default() };
+    encode_body(changed, &element, &trailer, out);
+}
+
 impl Record {
-    fn new(
-        key: &KeyName,
-        name: Option<&Name>,
-        changed: Vector,
-        body: &impl Serialize,
-        trailer: &Trailer,
-    ) -> Record {
+    fn new(key: &KeyName, name: Option<&Name>, append_body: impl FnOnce(&mut Vec<u8>)) -> Record {
         let member = name.map(|name| (name.kind, Bytes::new(&name.member)));
         let names_len = key.name.len() + name.map_or(0, |name| name.member.len());
         let mut bytes = Vec::with_capacity(names_len + BODY_CAPACITY);
         let address: Address<'_> = (key.db, Bytes::new(&key.name), member);
         encode(&address, &mut bytes);
         let address_len = bytes.len() as u32;
-        if !changed.is_empty() {
-            encode(&(changed, body), &mut bytes);
-            if *trailer != Trailer::default() {
-                encode(trailer, &mut bytes);
-            }
-        }
-        Record { hash: xxh3_64(&key.name) as u32, address_len, bytes: bytes.into() }
+        append_body(&mut bytes);
+        Record { hash: key_hash(&key.name), address_len, bytes: bytes.into() }
     }
 
     /// A record with only an address. Inserting it removes the record there.
     pub(crate) fn vacant(key: &KeyName, name: Option<&Name>) -> Record {
-        Record::new(key, name, Vector::default(), &(), &Trailer::default())
+        Record::new(key, name, |_| {})
     }
 
     pub(crate) fn of_head(key: &KeyName, mut head: Head) -> Record {
         head.string.strip();
         head.expiry.strip();
-        let trailer = Trailer {
-            mark: head.expiry.mark.take(),
-            definite: (head.definite != head.cleared).then_some(head.definite),
-            created_at: head.created_at,
-        };
-        Record::new(key, None, head.changed(), &head, &trailer)
+        Record::new(key, None, |out| match Short::of_head(&head) {
+            Some(short) => out.extend_from_slice(&short.encode()),
+            None if head.changed().is_empty() => {}
+            None => encode_head(head, out),
+        })
     }
 
     pub(crate) fn of_member(key: &KeyName, name: &Name, mut element: Element) -> Record {
         if name.kind != Kind::Patch {
             element.strip();
         }
-        let changed = std::mem::take(&mut element.changed);
-        let trailer = Trailer { mark: element.mark.take(), ..Trailer::default() };
-        Record::new(key, Some(name), changed, &element, &trailer)
+        Record::new(key, Some(name), |out| match Short::of_member(&element) {
+            Some(short) => out.extend_from_slice(&short.encode()),
+            None if element.changed.is_empty() => {}
+            None => encode_member(element, out),
+        })
     }
 
     /// Checks the bytes completely, so that the accessors cannot fail.
-    fn decode(bytes: &[u8]) -> Result<Record, Error> {
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Record, Error> {
         let ((_, key, member), body) = postcard::take_from_bytes::<Address<'_>>(bytes)?;
         let is_valid = match member {
             _ if body.is_empty() => true,
+            _ if Short::decode(body).is_some() => {
+                member.is_none_or(|(kind, _)| kind > Kind::String)
+            }
             None => {
                 let (_, head, _) = decode_body::<Head>(body)?;
                 head.string.has_valid_runs(Kind::String) && head.expiry.runs.is_empty()
@@ -181,11 +204,29 @@ impl Record {
             }
         };
         let address_len = (bytes.len() - body.len()) as u32;
-        let record = Record { hash: xxh3_64(key) as u32, address_len, bytes: bytes.into() };
+        let record = Record { hash: key_hash(key), address_len, bytes: bytes.into() };
         if !is_valid || record.changed().latest().0 >> TIMESTAMP_BITS != 0 {
             return Err(Error::Damaged("invalid record".to_owned()));
         }
         Ok(record)
+    }
+
+    /// The encoded form, whose body may be short.
+    pub(crate) fn bytes(&self) -> &[u8] {
+        &self.bytes
+    }
+
+    pub(crate) fn hash(&self) -> u32 {
+        self.hash
+    }
+
+    fn short(&self) -> Option<Short> {
+        Short::decode(&self.bytes[self.address_len as usize..])
+    }
+
+    /// Whether this is a head that has nothing left from before a write that has replaced its key.
+    pub(crate) fn replaces_key(&self) -> bool {
+        self.short().is_some_and(Short::replaces_key)
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -221,13 +262,12 @@ impl Record {
     }
 
     pub(crate) fn changed(&self) -> Vector {
-        self.body()
+        self.short().map_or_else(|| self.body(), Short::changed)
     }
 
     /// The versions, and the number of elements that the record stands for.
     pub(crate) fn summary(&self) -> (Vector, usize) {
-        let (_, _, member) = self.address();
-        if member.is_some() {
+        if self.short().is_some() || self.address().2.is_some() {
             return (self.changed(), 1);
         }
         let (changed, fill): (Vector, Option<Fill>) = self.body();
@@ -235,6 +275,9 @@ impl Record {
     }
 
     pub(crate) fn head(&self) -> Head {
+        if let Some(short) = self.short() {
+            return short.head();
+        }
         let (_, mut head, trailer) = self.whole_body::<Head>();
         head.expiry.mark = trailer.mark;
         head.definite = trailer.definite.unwrap_or(head.cleared);
@@ -246,6 +289,9 @@ impl Record {
     pub(crate) fn member(&self) -> Option<(Name, Element)> {
         let (_, _, member) = self.address();
         let (kind, member) = member?;
+        if let Some(short) = self.short() {
+            return Some((Name::new(kind, member), short.member()));
+        }
         let (changed, element, trailer) = self.whole_body::<Element>();
         Some((Name::new(kind, member), Element { changed, mark: trailer.mark, ..element }))
     }
@@ -282,8 +328,15 @@ impl PartialEq for Record {
 impl Eq for Record {}
 
 impl Serialize for Record {
+    /// Writes the long form, which all versions read.
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_bytes(&self.bytes)
+        let Some(short) = self.short() else { return serializer.serialize_bytes(&self.bytes) };
+        let mut bytes = self.address_bytes().to_vec();
+        match self.address() {
+            (_, _, None) => encode_head(short.head(), &mut bytes),
+            (_, _, Some(_)) => encode_member(short.member(), &mut bytes),
+        }
+        serializer.serialize_bytes(&bytes)
     }
 }
 

@@ -9,13 +9,21 @@ use std::ops::Range;
 use crate::clock::{RegionId, Timestamp, Vector, Version};
 use crate::element::Element;
 use crate::name::{KeyName, Name};
-use crate::record::{Head, Record, TIMESTAMP_BITS};
+use crate::record::{Head, Record, TIMESTAMP_BITS, key_hash};
 
 /// The number of records from which trees are used. The simulator must reach both forms.
 const ARRAY_MAX: usize = if cfg!(feature = "plants") { 4 } else { 192 };
-/// Estimates of what the allocator adds to a record, and of an entry in either tree.
-const RECORD_BYTES: usize = 20;
+/// An estimate of an entry in either tree.
 const TREE_ENTRY_BYTES: usize = 52;
+
+/// The memory of a record with its reference counts. Whatever is missing here counts as data, and a
+/// cache would evict for it.
+fn allocated_bytes(record: &Record) -> usize {
+    const ALIGNMENT: usize = 16;
+    let bytes = record.len() + 2 * size_of::<usize>();
+    // The allocator has four size classes up to each power of two.
+    bytes.next_multiple_of((bytes.next_power_of_two() / 8).max(ALIGNMENT))
+}
 
 /// A record, and the range of its versions.
 #[derive(Debug, Clone)]
@@ -80,14 +88,29 @@ impl Table {
         &self,
         key: &KeyName,
     ) -> (Head, impl Iterator<Item = (Name, Element)> + use<'_>) {
-        let start = Record::vacant(key, None);
-        let mut records = self.records_from(&start).peekable();
-        let head = records.next_if_eq(&&start).map(Record::head).unwrap_or_default();
-        let members = records.take_while(move |record| record.has_same_key(&start));
-        (head, members.filter_map(Record::member))
+        let mut head = Head::default();
+        let members = self.may_have(key).then(|| {
+            let start = Record::vacant(key, None);
+            let mut records = self.records_from(&start).peekable();
+            if let Some(record) = records.next_if_eq(&&start) {
+                head = record.head();
+            }
+            records.take_while(move |record| record.has_same_key(&start))
+        });
+        (head, members.into_iter().flatten().filter_map(Record::member))
+    }
+
+    /// Rules out most keys without building an address to search for.
+    fn may_have(&self, key: &KeyName) -> bool {
+        let hash = key_hash(&key.name);
+        !self.tree.is_empty()
+            || self.array.binary_search_by_key(&hash, |entry| entry.record.hash()).is_ok()
     }
 
     pub(crate) fn member(&self, key: &KeyName, name: &Name) -> Option<Element> {
+        if !self.may_have(key) {
+            return None;
+        }
         let wanted = Record::vacant(key, Some(name));
         let record = self.records_from(&wanted).next().filter(|record| **record == wanted)?;
         record.member().map(|(_, element)| element)
@@ -95,6 +118,9 @@ impl Table {
 
     /// A key's members with a record among these names, which have one type and one length.
     pub(crate) fn members_in(&self, key: &KeyName, names: Range<Name>) -> Vec<(Name, Element)> {
+        if !self.may_have(key) {
+            return Vec::new();
+        }
         let end = Record::vacant(key, Some(&names.end));
         let records = self.records_from(&Record::vacant(key, Some(&names.start)));
         records.take_while(|record| **record < end).filter_map(Record::member).collect()
@@ -106,7 +132,7 @@ impl Table {
         let Some(earliest) = changed.versions().map(|version| version.time).min() else {
             return self.remove(&record);
         };
-        self.record_bytes += RECORD_BYTES + record.len();
+        self.record_bytes += allocated_bytes(&record);
         self.elements += elements;
         if self.array.len() == ARRAY_MAX {
             for ArrayEntry { record, .. } in std::mem::take(&mut self.array) {
@@ -151,7 +177,7 @@ impl Table {
 
     fn on_removed(&mut self, record: &Record) {
         let (changed, elements) = record.summary();
-        self.record_bytes -= RECORD_BYTES + record.len();
+        self.record_bytes -= allocated_bytes(record);
         self.elements -= elements;
         if !self.index.is_empty() {
             for version in changed.versions() {
@@ -198,20 +224,31 @@ impl Table {
         records
     }
 
+    /// Drops the stable metadata of up to `limit` records, besides those of the array that go whole.
+    /// Returns the number of all.
+    pub(crate) fn collect(&mut self, vector: &Vector, stable: Timestamp, limit: usize) -> usize {
+        let mut count = 0;
+        for ArrayEntry { record, .. } in self.array.extract_if(.., |it| it.latest <= stable) {
+            self.record_bytes -= allocated_bytes(&record);
+            self.elements -= record.summary().1;
+            count += 1;
+        }
+        for record in self.garbage(vector, stable, limit) {
+            if record.changed().latest() <= stable {
+                self.remove(&record);
+            } else {
+                self.insert(record.collected(stable));
+            }
+            count += 1;
+        }
+        count
+    }
+
     /// Up to `limit` records with stable metadata.
-    pub(crate) fn garbage(&self, vector: &Vector, stable: Timestamp, limit: usize) -> Vec<Record> {
+    fn garbage(&self, vector: &Vector, stable: Timestamp, limit: usize) -> Vec<Record> {
         let in_array = self.array.iter().filter(|entry| entry.earliest <= stable);
         let in_tree =
             vector.versions().flat_map(|last| self.between(last.region, Timestamp(0), stable));
         in_array.map(|entry| &entry.record).chain(in_tree).take(limit).cloned().collect()
-    }
-
-    /// Drops the stable part of a record.
-    pub(crate) fn collect(&mut self, record: &Record, stable: Timestamp) {
-        if record.changed().latest() <= stable {
-            self.remove(record);
-        } else {
-            self.insert(record.collected(stable));
-        }
     }
 }

@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use slotward_types::Slot;
 
-use crate::clock::{Timestamp, Version};
+use crate::clock::{Timestamp, Vector, Version};
 use crate::element::{Element, Precedence};
 use crate::metadata::SlotState;
 use crate::name::{KeyName, Kind, Name};
@@ -140,7 +140,11 @@ impl<'a> Writer<'a> {
                 self.record_removals(key, version);
             }
         }
-        let mut notes = Note::updates(self.slot, &self.state.clock, self.records);
+        // Earlier notes have the other regions' entries.
+        let mut clock = self.state.clock;
+        let region = clock.identity.region;
+        clock.vector = Vector::of(Version { time: clock.vector[region], region });
+        let mut notes = Note::updates(self.slot, &clock, self.records);
         notes.append(&mut self.notes);
         notes
     }

@@ -270,9 +270,22 @@ impl<'k> Locked<'k> {
         self.first.iter().chain(&self.rest).map(|guard| guard.slot)
     }
 
+    /// The guards, ascending.
+    pub fn into_guards(self) -> impl Iterator<Item = SlotGuard<'k>> {
+        self.first.into_iter().chain(self.rest)
+    }
+
     #[inline]
     pub(crate) fn belongs_to(&self, keyspace: &Keyspace) -> bool {
         self.first.as_ref().is_none_or(|guard| guard.belongs_to(keyspace))
+    }
+}
+
+impl<'k> FromIterator<SlotGuard<'k>> for Locked<'k> {
+    fn from_iter<I: IntoIterator<Item = SlotGuard<'k>>>(guards: I) -> Self {
+        let mut locked = Locked::new();
+        guards.into_iter().for_each(|guard| locked.insert_unordered(guard));
+        locked
     }
 }
 

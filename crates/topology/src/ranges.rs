@@ -57,7 +57,10 @@ impl SlotRanges {
 
     /// Adds one slot.
     pub fn insert(&mut self, slot: Slot) {
-        self.insert_range(slot.get(), slot.get()).expect("a single slot is a valid range");
+        match self.0.last_mut() {
+            Some((_, last)) if *last + 1 == slot.get() => *last += 1,
+            _ => self.insert_range(slot.get(), slot.get()).expect("a single slot is a valid range"),
+        }
     }
 
     /// Adds all slots of `other`.

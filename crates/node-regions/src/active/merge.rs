@@ -1,213 +1,247 @@
-//! Executes a delta as ordinary commands, so that it reaches replicas, files, indexes, keyspace
-//! notifications and blocked clients like any write.
+//! Merges the deltas of many slots, on several threads if there are enough.
+//!
+//! All slots are locked first. Where [order](super::source) matters, they stay locked until one
+//! transaction of the log has all changes, so that neither a client nor a replica sees a part.
 
+use std::collections::{BTreeMap, VecDeque};
+use std::rc::Rc;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Instant;
 
-use anyhow::ensure;
-use slotward_commands::{ExpiredData, KeyspaceStore};
-use slotward_crdt::{Delta, Edit, MergeOptions, Merged, Report, SlotState, Store};
-use slotward_keyspace::DbIndex;
-use slotward_node::Node;
+use parking_lot::Mutex;
+use slotward_crdt::{Delta, LinkId, SlotState, Store};
+use slotward_keyspace::Locked;
 use slotward_node::execution::apply::Applier;
-use slotward_node::execution::blocking;
-use slotward_node::execution::eviction::{self, MemoryStatus};
+use slotward_node::execution::worker::Worker;
 use slotward_node::persistence::rollback;
-use slotward_node_base::platform::clock;
-use slotward_node_base::platform::working_memory::WorkingMemory;
-use slotward_resp::OwnedArgs;
+use slotward_node_base::platform::threads;
 use slotward_topology::SlotRanges;
-use slotward_types::{Slot, UnixMillis};
+use slotward_types::Slot;
+use tokio::sync::Notify;
 use tokio::task::yield_now;
 
+use super::room::Room;
 use super::session::{Peer, Session};
-use super::slot_access::HeldSlot;
+use super::slot_access::{self, Hold, SHORT_BYTES_MAX, SHORT_SLOTS_MAX, lock_all};
+use super::slot_merge::{Outcome, SlotMerge, Unlogged};
 
-/// Merges may exceed `maxmemory` by this fraction, since both regions fill up at the same time.
-const MARGIN_DIVISOR: u64 = 10;
+/// The number of slots that a thread takes at a time.
+const SLOTS_PER_CLAIM: usize = 64;
+/// The bytes of deltas per thread at which waking it pays off.
+const BYTES_PER_THREAD: usize = 32 << 10;
 
-const COMMANDS_PER_SLICE: usize = 32;
+/// By slot: deltas in their order, each with the serial number of its batch.
+type Deltas = BTreeMap<Slot, Vec<(u64, Delta)>>;
 
-/// What a delta changes.
-struct Plan {
-    commands: Vec<(DbIndex, OwnedArgs)>,
-    /// What they remove that had expired before `now`.
-    expired: Vec<ExpiredData>,
-    now: UnixMillis,
-    merged: Merged,
-    /// By how much the data grows, if there is a `maxmemory`.
-    added_bytes: u64,
+/// The merges that threads claim as they become free, so that a busy worker delays nothing.
+struct Work {
+    room: Room,
+    is_one_step: bool,
+    unclaimed: Mutex<Vec<SlotMerge>>,
+    slots_per_claim: usize,
+    done: Mutex<Vec<SlotMerge>>,
+    on_done: Notify,
 }
 
-impl Plan {
-    /// Even a small delta may need a long hold, if it makes this region restore a large key.
-    async fn under(
-        held: &mut HeldSlot<'_>,
-        delta: Delta,
-        loss: Option<Report>,
-    ) -> anyhow::Result<(Option<Plan>, WorkingMemory)> {
-        let delta = Arc::new(delta);
-        loop {
-            let (delta, len_max) = (delta.clone(), held.elements_max());
-            let (plan, memory) =
-                held.read(move |node, store| Plan::new(node, store, &delta, loss, len_max)).await?;
-            match plan? {
-                Some(plan) if plan.merged.needs_more_time => held.make_long(),
-                plan => return Ok((plan, memory)),
+impl Work {
+    /// Merges the small deltas of some slots. Returns `false` if none were left.
+    async fn run_next(&self, worker: &Rc<Worker>) -> bool {
+        let mut claimed = {
+            let mut unclaimed = self.unclaimed.lock();
+            let rest = unclaimed.len().saturating_sub(self.slots_per_claim);
+            unclaimed.split_off(rest)
+        };
+        if claimed.is_empty() {
+            return false;
+        }
+        let mut applier = Applier::new(worker);
+        for merge in &mut claimed {
+            merge.run(&mut applier, self.room, false).await;
+            if !self.is_one_step {
+                merge.log_alone(&applier);
             }
         }
+        self.done.lock().append(&mut claimed);
+        self.on_done.notify_one();
+        true
     }
 
-    fn new(
-        node: &Node,
-        store: &KeyspaceStore<'_>,
-        delta: &Delta,
-        loss: Option<Report>,
-        restored_len_max: usize,
-    ) -> anyhow::Result<Option<Plan>> {
-        let has_limit = node.live.load().maxmemory > 0;
-        let mut commands = Vec::new();
-        let mut expired = Vec::new();
-        let mut growth = 0;
-        let now = clock::unix_now();
-        let mut emit = |edit: Edit| {
-            if has_limit {
-                growth += store.growth(&edit);
-            }
-            expired.extend(store.expired_data(&edit, now));
-            store.push_edit(&edit, &mut commands);
-        };
-        let active = &node.regions.active;
-        let options =
-            MergeOptions { now: active.timestamp(now), has_v3: active.has_v3(), restored_len_max };
-        let merged = active.metadata().merge(delta, store, loss, options, &mut emit)?;
-        let last_db = commands.iter().map(|(db, _)| db.0).max().unwrap_or(0);
-        ensure!(
-            last_db < node.keyspace.databases(),
-            "the other region uses database {last_db}, which this node lacks: raise `databases`"
-        );
-        let added_bytes = growth.max(0) as u64;
-        Ok(merged.map(|merged| Plan { commands, expired, now, merged, added_bytes }))
+    /// Asks workers to help.
+    fn recruit(self: &Arc<Self>, worker: &Worker, helpers: usize) {
+        static NEXT_WORKER: AtomicUsize = AtomicUsize::new(0);
+        let first = NEXT_WORKER.fetch_add(helpers, Ordering::Relaxed);
+        for index in 0..helpers {
+            let work = self.clone();
+            worker.node.spawn_on(first.wrapping_add(index), move |worker| async move {
+                while work.run_next(&worker).await {
+                    yield_now().await;
+                }
+            });
+        }
+    }
+}
+
+/// Keeps slots out of heartbeats and reports while it lives.
+struct Busy<'s>(&'s Session, SlotRanges);
+
+impl<'s> Busy<'s> {
+    fn new<'m>(session: &'s Session, merges: impl Iterator<Item = &'m SlotMerge>) -> Busy<'s> {
+        let slots: SlotRanges = merges.map(|merge| merge.slot).collect();
+        session.busy.borrow_mut().push(slots.clone());
+        Busy(session, slots)
+    }
+}
+
+impl Drop for Busy<'_> {
+    fn drop(&mut self) {
+        let mut busy = self.0.busy.borrow_mut();
+        if let Some(index) = busy.iter().position(|slots| *slots == self.1) {
+            busy.swap_remove(index);
+        }
     }
 }
 
 impl Session {
-    /// Merges a delta, if it is still accepted once its slot is locked.
+    /// Merges the deltas that are still accepted once their slots are locked.
     pub(super) async fn merge(
         &self,
         peer: &Peer,
-        applier: &mut Applier<'_>,
-        delta: Delta,
-        is_accepted: &dyn Fn() -> bool,
+        link: LinkId,
+        deltas: impl Iterator<Item = (u64, Delta)>,
+        is_one_step: bool,
     ) -> anyhow::Result<()> {
         let node = &self.node;
-        let slot = delta.slot;
-        if delta.is_copy() && is_accepted() {
-            self.save_earlier_keys(slot).await?;
-        }
-        let may_evict = self.make_room().await;
-        let mut held = loop {
-            // One long hold after another would keep a barrier action from ever running.
-            self.wait_until(|| self.is_writable() && !node.barrier.has_pending_action()).await?;
-            let (barrier, guard) = self.worker.lock(slot).await;
-            if self.is_writable() {
-                break HeldSlot::new(self, barrier, guard);
+        let mut by_slot = Deltas::new();
+        for (serial, delta) in deltas {
+            if delta.is_copy() && peer.receiver.borrow().accepts(link, serial, delta.slot) {
+                self.save_earlier_keys(delta.slot).await?;
             }
-        };
-        if !is_accepted() {
+            by_slot.entry(delta.slot).or_default().push((serial, delta));
+        }
+        if by_slot.is_empty() {
             return Ok(());
         }
-        let is_applied =
-            node.owns(slot) && self.merge_held(applier, delta, may_evict, &mut held).await?;
-        peer.receiver.borrow_mut().on_delta(slot, is_applied);
-        Ok(())
-    }
+        let room = Room::make(&self.worker, is_one_step).await;
+        let (turn, mut hold, locked) = loop {
+            // One long hold after another would keep a barrier action from ever running.
+            self.wait_until(|| self.is_writable() && !node.barrier.has_pending_action()).await?;
+            let turn = self.merging.lock().await;
+            let locked = lock_all(&self.worker, || by_slot.keys().copied().collect()).await;
+            if let Some((hold, locked)) = locked.filter(|_| self.is_writable()) {
+                break (turn, hold, locked);
+            }
+        };
 
-    /// Evicts as a client's write would. Returns whether eviction can make room for more.
-    async fn make_room(&self) -> bool {
-        let live = self.node.live.load_full();
-        while live.maxmemory > 0 && self.node.memory_counted() > live.maxmemory {
-            match eviction::evict_slice(&self.worker) {
-                MemoryStatus::Evicting => yield_now().await,
-                MemoryStatus::Available => break,
-                MemoryStatus::Waiting | MemoryStatus::Full => return false,
+        let merges = self.accept(peer, link, by_slot, locked);
+        let all = Busy::new(self, merges.iter());
+        let mut merges = self.merge_small(merges, room, is_one_step, &mut hold).await;
+        // A large delta holds up only its own slot, unless the others must wait for it anyway.
+        let is_pending = |merge: &SlotMerge| matches!(merge.outcome, Outcome::Pending);
+        let _large = Busy::new(self, merges.iter().filter(|merge| is_pending(merge)));
+        let _kept = is_one_step.then_some((all, turn));
+
+        let mut applier = Applier::new(&self.worker);
+        for merge in merges.iter_mut().filter(|merge| is_pending(merge)) {
+            hold.make_long();
+            merge.run(&mut applier, room, true).await;
+            if !is_one_step {
+                merge.log_alone(&applier);
             }
         }
-        live.eviction_policy.is_some()
+        if is_one_step {
+            log_together(&applier, &mut merges);
+        }
+        node.replication.wake();
+        self.report(peer, link, merges)
     }
 
-    async fn merge_held(
+    /// Pairs the locked slots with their deltas.
+    fn accept(
         &self,
-        applier: &mut Applier<'_>,
-        delta: Delta,
-        may_evict: bool,
-        held: &mut HeldSlot<'_>,
-    ) -> anyhow::Result<bool> {
-        let node = &self.node;
-        let slot = delta.slot;
-        let is_copy = delta.is_copy();
-        held.prepare_for(is_copy, delta.bytes());
-        let loss = self
-            .metadata()
-            .clock(slot)
-            .and_then(|clock| self.recovery.borrow().loss(slot, &clock, &self.regions));
-        let (plan, _memory) = Plan::under(held, delta, loss).await?;
-        let Some(Plan { commands, expired, now, merged, added_bytes }) = plan else {
-            return Ok(false);
-        };
-        if !self.has_room(added_bytes, may_evict) {
-            self.stopped.borrow_mut().insert(slot, Instant::now());
-            return Ok(false);
+        peer: &Peer,
+        link: LinkId,
+        deltas: Deltas,
+        locked: Locked<'static>,
+    ) -> Vec<SlotMerge> {
+        let receiver = peer.receiver.borrow();
+        let mut merges = Vec::new();
+        for ((slot, mut deltas), guard) in deltas.into_iter().zip(locked.into_guards()) {
+            deltas.retain(|(serial, _)| receiver.accepts(link, *serial, slot));
+            let Some((_, first)) = deltas.first() else { continue };
+            let clock = first.is_copy().then(|| self.metadata().clock(slot)).flatten();
+            merges.push(SlotMerge {
+                slot,
+                locked: guard.into(),
+                deltas: deltas.into_iter().map(|(_, it)| Arc::new(it)).collect::<VecDeque<_>>(),
+                loss: clock.and_then(|it| self.recovery.borrow().loss(slot, &it, &self.regions)),
+                unlogged: Unlogged::default(),
+                outcome: Outcome::Pending,
+            });
         }
-        self.stopped.borrow_mut().remove(&slot);
-        if merged.notes.is_empty() {
-            return Ok(true);
+        drop(receiver);
+        for moved in merges.extract_if(.., |merge| !self.node.owns(merge.slot)) {
+            peer.receiver.borrow_mut().on_delta(moved.slot, false);
         }
-
-        let commands: Vec<_> =
-            commands.iter().map(|(db, command)| (*db, command.as_args())).collect();
-        // From here on, the merge is completed and logged whatever happens to the lease, like a script
-        // that has written. The role cannot change before the slot is released.
-        for slice in expired.chunks(COMMANDS_PER_SLICE) {
-            held.expire(slice, now);
-            held.pause().await;
-        }
-        for slice in commands.chunks(COMMANDS_PER_SLICE) {
-            applier.run_locked(slice, &mut held.locked);
-            held.pause().await;
-        }
-        let mut notes = Vec::new();
-        for note in merged.notes {
-            self.metadata().apply(&note);
-            notes.push(note.encode());
-            held.pause().await;
-        }
-        node.append_with_attachments(Some(slot), &commands, &notes);
-        node.regions.active.conflicts.fetch_add(merged.conflicts, Ordering::Relaxed);
-        node.regions.stats.slots_copied.fetch_add(is_copy.into(), Ordering::Relaxed);
-        // A blocked pop writes, so it must follow the merge in the log. One that needs another
-        // slot is served by the node's timer.
-        if node.keyspace.has_ready() {
-            drop(blocking::serve(&self.worker, &mut held.locked));
-        }
-        applier.outcome()?;
-        Ok(true)
+        merges
     }
 
-    /// A delta that removes as much as it adds always fits.
-    fn has_room(&self, added_bytes: u64, may_evict: bool) -> bool {
-        let maxmemory = self.node.live.load().maxmemory;
-        if maxmemory == 0 || added_bytes == 0 || (may_evict && added_bytes < maxmemory) {
-            return true;
+    /// Merges all but the large deltas. Returns the merges by slot.
+    async fn merge_small(
+        &self,
+        merges: Vec<SlotMerge>,
+        room: Room,
+        is_one_step: bool,
+        hold: &mut Hold<'_>,
+    ) -> Vec<SlotMerge> {
+        let count = merges.len();
+        let bytes: usize = merges.iter().flat_map(|it| &it.deltas).map(|it| it.bytes()).sum();
+        let available = (self.node.worker_count() + 1).min(threads::cores());
+        let threads = (bytes / BYTES_PER_THREAD).min(available).min(count).max(1);
+        if threads > 1 || count > SHORT_SLOTS_MAX || bytes > SHORT_BYTES_MAX {
+            hold.make_long();
         }
-        // Like a client's write, a delta is admitted by the memory before it.
-        // Metadata must not stop the merges that would let it be collected.
-        let active = &self.node.regions.active;
-        let metadata = active.displacing_part(active.metadata_bytes());
-        let limit = maxmemory + maxmemory / MARGIN_DIVISOR + metadata;
-        added_bytes < limit
-            && (self.node.memory_counted() <= limit || self.node.measure_memory() <= limit)
+        let work = Arc::new(Work {
+            room,
+            is_one_step,
+            unclaimed: Mutex::new(merges),
+            slots_per_claim: (count * BYTES_PER_THREAD / bytes.max(1)).clamp(1, SLOTS_PER_CLAIM),
+            done: Mutex::default(),
+            on_done: Notify::new(),
+        });
+        work.recruit(&self.worker, threads - 1);
+        while work.run_next(&self.worker).await {
+            if hold.is_long() {
+                yield_now().await;
+            }
+        }
+        // At shutdown a worker may drop its slots. The merge then never completes, and its hold keeps
+        // snapshots from seeing a part of it.
+        while work.done.lock().len() < count {
+            work.on_done.notified().await;
+        }
+        let mut merges = std::mem::take(&mut *work.done.lock());
+        merges.sort_unstable_by_key(|merge| merge.slot);
+        merges
+    }
+
+    /// Tells the link what has become of each slot. Returns the first error.
+    fn report(&self, peer: &Peer, link: LinkId, merges: Vec<SlotMerge>) -> anyhow::Result<()> {
+        let mut receiver = peer.receiver.borrow_mut();
+        let mut stopped = self.stopped.borrow_mut();
+        let mut result = Ok(());
+        for SlotMerge { slot, outcome, .. } in merges {
+            if receiver.accepts(link, u64::MAX, slot) {
+                receiver.on_delta(slot, matches!(outcome, Outcome::Applied));
+            }
+            match outcome {
+                Outcome::Applied => _ = stopped.remove(&slot),
+                Outcome::OutOfMemory => _ = stopped.insert(slot, Instant::now()),
+                Outcome::Failed(error) => result = result.and(Err(error)),
+                Outcome::Pending | Outcome::Refused => {}
+            }
+        }
+        result
     }
 
     /// Before a blank slot's first copy, saves keys that predate the membership to a rollback file.
@@ -221,10 +255,14 @@ impl Session {
         }
         let (has_earlier_keys, _) = {
             let (barrier, guard) = self.worker.lock(slot).await;
-            let mut held = HeldSlot::new(self, barrier, guard);
-            held.prepare_for(true, 0);
+            let mut hold = Hold::new(&self.node, barrier);
+            let mut locked = Locked::from(guard);
+            let is_large = slot_access::is_large(&self.node, &mut locked, slot, true);
+            if is_large {
+                hold.make_long();
+            }
             let state = metadata.read(slot, SlotState::clone);
-            held.read(move |_, store| {
+            slot_access::read(&self.node, &mut locked, is_large, move |_, store| {
                 state.map(|state| !store.keys(slot).iter().all(|key| state.has_records(key)))
             })
             .await?
@@ -236,4 +274,15 @@ impl Session {
         }
         Ok(())
     }
+}
+
+/// Logs all merges as one transaction, and releases their slots.
+fn log_together(applier: &Applier<'_>, merges: &mut [SlotMerge]) {
+    let mut all = Unlogged::default();
+    let mut guards = Vec::new();
+    for merge in merges {
+        all.append(std::mem::take(&mut merge.unlogged));
+        guards.extend(std::mem::take(&mut merge.locked).into_guards());
+    }
+    all.log(applier, &mut Locked::from_iter(guards));
 }

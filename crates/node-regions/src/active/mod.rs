@@ -1,7 +1,7 @@
 //! Active-active replication: sockets and timers around `slotward_crdt`.
 //!
 //! A master's tasks all run on the applier thread, which also drives slot moves. Between two
-//! awaits, no slot can therefore be handed off.
+//! awaits, no slot can therefore be handed off. Other threads help only with slots that it has locked.
 //!
 //! Rule numbers refer to docs/internals/active-active.md.
 
@@ -12,13 +12,17 @@ mod merge;
 mod messages;
 mod preflight;
 pub(super) mod protocol;
+mod pruning;
 mod reads;
+mod room;
 pub(super) mod route;
 mod session;
 mod slot_access;
+mod slot_merge;
 mod source;
 mod status;
 mod subscriber;
+mod survey;
 mod version;
 
 use std::rc::Rc;
@@ -71,7 +75,6 @@ pub(super) async fn supervise(worker: Rc<Worker>) {
         }
         super::run_if(node, || has_leftovers(node), || node.forget_other_groups()).await;
         messages::drop_stale(node);
-        node.update_metadata_limits();
         let metadata = active.used_metadata();
         if let Some(metadata) = metadata.filter(|metadata| metadata.bytes() > 0) {
             collect_garbage(metadata).await;

@@ -137,4 +137,7 @@ pub(super) enum LinkMessage {
     Published(Vec<Message>),
     /// Since merge version 3: keys that the source's clients have read.
     Read(Vec<ReadKey>),
+    /// Since merge version 3: a batch that is merged in one step with those up to the next
+    /// [`LinkMessage::Batch`].
+    Part(Batch),
 }

@@ -11,13 +11,12 @@ use std::time::{Duration, Instant};
 use anyhow::ensure;
 use parking_lot::Mutex;
 use slotward_crdt::{
-    CLOCK_SKEW_MS_MAX, Identity, LinkId, Metadata, Note, REGIONS_MAX, Receiver, Recovery, RegionId,
+    CLOCK_SKEW_MS_MAX, Identity, LinkId, Metadata, Note, Progress, Receiver, Recovery, RegionId,
     Timestamp, may_send,
 };
 use slotward_node::Node;
 use slotward_node::execution::worker::Worker;
 use slotward_node_base::platform::clock;
-use slotward_node_base::services::regions::Mode;
 use slotward_node_base::services::regions::active::NO_TIME_LIMIT;
 use slotward_node_base::services::regions::reads::ReadKey;
 use slotward_regions::active::{ActiveMaster, Membership, Roster};
@@ -25,7 +24,7 @@ use slotward_tasks::spawn_local;
 use slotward_topology::SlotRanges;
 use slotward_types::{NodeId, Slot, UnixMillis};
 use tokio::task::{JoinHandle, JoinSet};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::HEARTBEAT_INTERVAL;
 use crate::master::Master;
@@ -35,6 +34,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// How far timestamps may lead the other region's clock. It leaves a margin for that region's
 /// nodes to differ.
 const TIME_LEAD_MS_MAX: i64 = CLOCK_SKEW_MS_MAX - 1000;
+/// How long a heartbeat waits for a merge, before it goes on without its slots.
+const MERGE_WAIT_MAX: Duration = Duration::from_secs(1);
 /// How long a new session waits for another region's time before it trusts its own.
 const TIME_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -60,26 +61,30 @@ pub(super) struct Session {
     pub(super) worker: Rc<Worker>,
     pub(super) node: Arc<Node>,
     pub(super) master: Master,
-    identity: Identity,
+    pub(super) identity: Identity,
     roster: Roster,
     /// The regions that must acknowledge a write, including this one.
     pub(super) regions: Vec<RegionId>,
-    peers: Vec<Rc<Peer>>,
+    pub(super) peers: Vec<Rc<Peer>>,
     pub(super) recovery: RefCell<Recovery>,
     /// What holds up a change of the membership.
     pub(super) problem: Mutex<Option<String>>,
     /// The number of heartbeats so far.
     pub(super) heartbeats: Cell<u64>,
+    /// What the last one has established, for the slots that had it.
+    pub(super) last_heartbeat: RefCell<Vec<(Progress, SlotRanges)>>,
     /// The keys that clients have read before the last heartbeat.
     pub(super) reads: RefCell<Vec<ReadKey>>,
     /// Slots whose last delta did not fit in memory, and when it arrived.
     pub(super) stopped: RefCell<BTreeMap<Slot, Instant>>,
-    /// Slots under a long hold. They take no part in heartbeats or reports.
-    pub(super) busy: RefCell<SlotRanges>,
+    /// The slots of each merge in progress. They take no part in heartbeats or reports.
+    pub(super) busy: RefCell<Vec<SlotRanges>>,
+    /// Held while many slots are merged, so that heartbeats get their turn.
+    pub(super) merging: tokio::sync::Mutex<()>,
     /// Blank slots whose keys are in a rollback file.
     pub(super) saved: tokio::sync::Mutex<SlotRanges>,
     /// When this master first refused writes for a `leave`.
-    leaving_since: Cell<Option<Timestamp>>,
+    pub(super) leaving_since: Cell<Option<Timestamp>>,
 }
 
 /// Starts a session, which ends with the master's epoch or when the members change. All links and
@@ -111,9 +116,11 @@ pub(super) fn start(
         recovery: RefCell::default(),
         problem: Mutex::default(),
         heartbeats: Cell::default(),
+        last_heartbeat: RefCell::default(),
         reads: RefCell::default(),
         stopped: RefCell::default(),
         busy: RefCell::default(),
+        merging: tokio::sync::Mutex::default(),
         saved: tokio::sync::Mutex::default(),
         leaving_since: Cell::default(),
     });
@@ -125,6 +132,7 @@ pub(super) fn start(
         }
         tokio::select! {
             () = session.keep_coordinating() => {}
+            () = session.keep_pruning() => {}
             () = session.run() => {}
         }
         drop(exchanges);
@@ -137,6 +145,7 @@ pub(super) fn start(
         regions.active.expiry_horizon.store(0, Ordering::Relaxed);
         regions.active.heard_at.iter().for_each(|at| at.store(0, Ordering::Relaxed));
         regions.active.unconfirmed.store(0, Ordering::Relaxed);
+        regions.active.displacing.store(0, Ordering::Relaxed);
         regions.active.stable_at.store(0, Ordering::Relaxed);
         *regions.active.status.lock() = ActiveMaster::default();
         *regions.stats.peer_error.lock() = None;
@@ -185,8 +194,28 @@ impl Session {
     /// The owned slots whose clocks may change.
     pub(super) fn idle_slots(&self) -> SlotRanges {
         let mut slots = self.owned_slots();
-        slots.remove(&self.busy.borrow());
+        slots.remove(&self.busy_slots());
         slots
+    }
+
+    pub(super) fn busy_slots(&self) -> SlotRanges {
+        let mut all = SlotRanges::new();
+        self.busy.borrow().iter().for_each(|slots| all.extend(slots));
+        all
+    }
+
+    pub(super) fn is_busy(&self, slot: Slot) -> bool {
+        self.busy.borrow().iter().any(|slots| slots.contains(slot))
+    }
+
+    /// Waits a while for a moment at which at most single slots are busy.
+    pub(super) async fn wait_for_merges(&self) {
+        drop(timeout(MERGE_WAIT_MAX, self.merging.lock()).await);
+    }
+
+    /// Whether writes become visible in their order across slots (rule 35).
+    pub(super) fn keeps_order(&self) -> bool {
+        !self.node.is_cluster() && self.node.regions.active.has_v3()
     }
 
     /// Whether the log may grow. Stable inside the barrier, except for the lease.
@@ -247,6 +276,7 @@ impl Session {
             }
             // Neither a heartbeat nor an expiry can be taken back if the clock is ahead.
             let trusts_clock = latest.is_some() || started_at.elapsed() > TIME_CHECK_TIMEOUT;
+            self.wait_for_merges().await;
             let owned = if trusts_clock { self.heartbeat() } else { self.owned_slots() };
             if !self.publish(&owned, trusts_clock) {
                 let open = || {
@@ -269,7 +299,7 @@ impl Session {
     }
 
     /// The time by the clock of each other region that has ever replied.
-    fn peer_times(&self) -> impl Iterator<Item = UnixMillis> {
+    pub(super) fn peer_times(&self) -> impl Iterator<Item = UnixMillis> {
         let times = self.peers.iter().filter_map(|peer| peer.time.get());
         times.map(|(time, at)| UnixMillis(time + at.elapsed().as_millis() as i64))
     }
@@ -298,96 +328,19 @@ impl Session {
     fn heartbeat(&self) -> SlotRanges {
         let _barrier = self.worker.participant.enter();
         let owned = self.owned_slots();
+        self.last_heartbeat.take();
         if self.may_change_clocks() {
+            let mut idle = owned.clone();
+            idle.remove(&self.busy_slots());
             let recovery = &mut self.recovery.borrow_mut();
-            self.node.append_notes(&self.metadata().heartbeat(
-                &self.idle_slots(),
-                &self.regions,
-                recovery,
-                self.now(),
-            ));
+            let mut notes = self.metadata().heartbeat(&idle, &self.regions, recovery, self.now());
+            self.node.append_notes(&notes);
+            if let Some(Note::Advance(groups)) = notes.pop() {
+                self.last_heartbeat.replace(groups);
+            }
             self.reads.replace(self.node.regions.active.reads.take());
             self.heartbeats.update(|count| count + 1);
         }
         owned
-    }
-
-    fn problems(&self, unconfirmed: usize) -> Option<String> {
-        let all = [&self.problem].into_iter().chain(self.peers.iter().map(|peer| &peer.problem));
-        let mut problems: Vec<String> = all.filter_map(|problem| problem.lock().clone()).collect();
-        if !problems.is_empty() && unconfirmed > 0 && self.peers.len() > 1 {
-            problems.push(format!("{unconfirmed} slots exchange no writes until every region has answered or is removed"));
-        }
-        (!problems.is_empty()).then(|| problems.join("; "))
-    }
-
-    /// Publishes the state of the slots. Returns whether all of them have metadata.
-    fn publish(&self, owned: &SlotRanges, trusts_clock: bool) -> bool {
-        let regions = &self.node.regions;
-        if regions.gate().mode() != Mode::Leaving {
-            self.leaving_since.set(None);
-        } else if self.leaving_since.get().is_none() {
-            self.leaving_since.set(Some(self.now()));
-        }
-        let receivers: Vec<_> = self.peers.iter().map(|peer| peer.receiver.borrow()).collect();
-        let recovery = self.recovery.borrow();
-        let mut stopped = self.stopped.borrow_mut();
-        stopped.retain(|slot, _| owned.contains(*slot));
-
-        let mut status = ActiveMaster {
-            slots: owned.count(),
-            stopped: stopped.len(),
-            ..ActiveMaster::default()
-        };
-        let mut horizon = clock::unix_now();
-        let mut heard_at = [horizon; REGIONS_MAX];
-        let mut unconfirmed = 0;
-        let mut stable_at = horizon;
-        let mut is_drained = true;
-        for slot in owned.slots() {
-            let Some(clock) = self.metadata().clock(slot) else { return false };
-            for region in &self.regions {
-                let earliest = &mut heard_at[region.index()];
-                *earliest = clock.progress.heard[*region].millis().min(*earliest);
-            }
-            unconfirmed += usize::from(!clock.is_confirmed());
-            if clock.is_confirmed() && !stopped.contains_key(&slot) {
-                horizon = horizon.min(clock.expiry_horizon(&self.regions));
-            }
-            stable_at = stable_at.min(clock.progress.stable.millis());
-            status.receiving += usize::from(
-                receivers.iter().any(|it| it.is_streaming(slot)) && !stopped.contains_key(&slot),
-            );
-            status.copying += usize::from(recovery.loss(slot, &clock, &self.regions).is_some());
-            is_drained &=
-                self.leaving_since.get().is_some_and(|at| clock.is_drained(&self.regions, at));
-        }
-        if is_drained {
-            status.drained = owned.clone();
-        }
-        if trusts_clock && regions.active.has_v3() {
-            // A clock that is ahead must not end the TTLs of another region's clients.
-            horizon = self.peer_times().fold(clock::unix_now(), UnixMillis::min);
-        }
-        regions.active.expiry_horizon.store(horizon.0, Ordering::Relaxed);
-        for (published, at) in regions.active.heard_at.iter().zip(heard_at) {
-            published.store(at.0, Ordering::Relaxed);
-        }
-        regions.active.unconfirmed.store(unconfirmed as u64, Ordering::Relaxed);
-        *regions.stats.peer_error.lock() = self.problems(unconfirmed);
-        let has_advanced =
-            regions.active.stable_at.swap(stable_at.0, Ordering::Relaxed) < stable_at.0;
-        if has_advanced && status.receiving == status.slots {
-            *regions.stats.link_error.lock() = None;
-        }
-        let copying = status.copying;
-        match (std::mem::replace(&mut *regions.active.status.lock(), status).copying, copying) {
-            (0, 1..) => tracing::info!(
-                "Copying {copying} slots from another region, which has data that they lack"
-            ),
-            (1.., 0) => tracing::info!("No slots are left to copy from other regions"),
-            _ => {}
-        }
-        true
     }
 }

@@ -1,30 +1,90 @@
-//! A link's hold on a slot. Much work on one slot is done on another thread or in slices, so that
-//! heartbeats and slot moves go on, and the node does not count as stuck.
+//! A link's hold on slots. Much work is done on other threads or in slices, so that heartbeats and slot
+//! moves go on, and the node does not count as stuck.
+
+use std::sync::Arc;
+use std::time::Duration;
 
 use slotward_allocator::TransientScope;
-use slotward_commands::{ExpiredData, KeyspaceStore};
+use slotward_commands::KeyspaceStore;
 use slotward_crdt::SlotState;
-use slotward_keyspace::{Db, DbIndex, ExpiryPolicy, Locked, SlotGuard};
+use slotward_keyspace::{Db, DbIndex, ExpiryPolicy, Locked};
 use slotward_node::Node;
+use slotward_node::execution::locking::{self, ExclusiveGuard};
+use slotward_node::execution::worker::Worker;
 use slotward_node_base::platform::barrier::{BarrierGuard, LongBarrierGuard};
 use slotward_node_base::platform::clock;
 use slotward_node_base::platform::working_memory::WorkingMemory;
-use slotward_topology::SlotRanges;
-use slotward_types::{Slot, UnixMillis};
+use slotward_types::Slot;
+use tokio::time::timeout;
 
-use super::session::Session;
+/// More elements, bytes or slots than this take more than some milliseconds.
+pub(super) const SHORT_ELEMENTS_MAX: usize = 8192;
+pub(super) const SHORT_BYTES_MAX: usize = 512 << 10;
+pub(super) const SHORT_SLOTS_MAX: usize = 256;
+/// A slot that stays locked for longer, as by a script, is left for later.
+pub(super) const LOCK_TIMEOUT: Duration = Duration::from_millis(50);
 
-/// More elements or bytes than this take more than some milliseconds.
-const SHORT_ELEMENTS_MAX: usize = 8192;
-const SHORT_BYTES_MAX: usize = 512 << 10;
-
-pub(super) struct HeldSlot<'s> {
-    session: &'s Session,
-    slot: Slot,
-    pub(super) locked: Locked<'static>,
-    /// One of the two is held. Like a suspended script, a long hold delays barrier actions.
-    short: Option<BarrierGuard<'s>>,
+/// Keeps barrier actions from running while slots are locked.
+pub(super) struct Hold<'w> {
+    node: &'w Node,
+    /// One of the two is held. Only a long hold may wait. Like a suspended script, it delays barrier
+    /// actions.
+    short: Option<BarrierGuard<'w>>,
     long: Option<LongBarrierGuard>,
+}
+
+impl<'w> Hold<'w> {
+    pub(super) fn new(node: &'w Node, barrier: BarrierGuard<'w>) -> Hold<'w> {
+        Hold { node, short: Some(barrier), long: None }
+    }
+
+    pub(super) fn make_long(&mut self) {
+        self.long.get_or_insert_with(|| self.node.barrier.long_guard());
+        self.short = None;
+    }
+
+    pub(super) fn is_long(&self) -> bool {
+        self.long.is_some()
+    }
+}
+
+/// Locks the slots that `wanted` returns, until it returns none but those that are locked. Gives up if
+/// that would keep some slots waiting for a slow one.
+pub(super) async fn lock_all<'w>(
+    worker: &'w Worker,
+    mut wanted: impl FnMut() -> Vec<Slot>,
+) -> Option<(Hold<'w>, Locked<'static>)> {
+    let node = &worker.node;
+    let mut exclusive = None;
+    loop {
+        let mut barrier = Some(worker.participant.enter());
+        let mut locked = Locked::new();
+        let contended = loop {
+            let mut missing = wanted();
+            missing.retain(|slot| !locked.holds(*slot));
+            if missing.is_empty() {
+                return Some((Hold::new(node, barrier?), locked));
+            }
+            let mut try_lock = |slot: &Slot| {
+                node.keyspace.try_lock(*slot).map(|guard| locked.insert_unordered(guard)).is_some()
+            };
+            // Most commands are done by the second attempt.
+            missing.retain(|slot| !try_lock(slot));
+            missing.retain(|slot| !try_lock(slot));
+            if !missing.is_empty() && exclusive.is_none() {
+                break missing;
+            }
+            for slot in missing {
+                let lock = locking::lock_one_more(worker, slot, &mut barrier, &mut locked);
+                timeout(LOCK_TIMEOUT, lock).await.ok()?;
+            }
+        };
+        drop((locked, barrier));
+        for slot in contended {
+            drop(timeout(LOCK_TIMEOUT, worker.lock(slot)).await.ok()?);
+        }
+        exclusive = Some(timeout(LOCK_TIMEOUT, ExclusiveGuard::acquire(worker)).await.ok()?);
+    }
 }
 
 fn with_store<R>(
@@ -44,99 +104,48 @@ fn with_store<R>(
     )))
 }
 
-impl<'s> HeldSlot<'s> {
-    pub(super) fn new(
-        session: &'s Session,
-        barrier: BarrierGuard<'s>,
-        guard: SlotGuard<'static>,
-    ) -> Self {
-        HeldSlot {
-            session,
-            slot: guard.slot(),
-            locked: guard.into(),
-            short: Some(barrier),
-            long: None,
-        }
+/// Whether a delta of this slot takes long to build or to merge.
+pub(super) fn is_large(
+    node: &Node,
+    locked: &mut Locked<'static>,
+    slot: Slot,
+    has_all_keys: bool,
+) -> bool {
+    let changed = node.regions.active.metadata().read(slot, SlotState::changed_elements);
+    if changed > Some(SHORT_ELEMENTS_MAX) {
+        return true;
     }
-
-    /// Makes the hold a long one, unless it is for a delta that is quick to build or to merge.
-    pub(super) fn prepare_for(&mut self, is_copy: bool, delta_bytes: usize) {
-        let changed = self.session.metadata().read(self.slot, SlotState::changed_elements);
-        if delta_bytes > SHORT_BYTES_MAX
-            || changed > Some(SHORT_ELEMENTS_MAX)
-            || (is_copy && self.is_large())
-        {
-            self.make_long();
-        }
-    }
-
-    pub(super) fn make_long(&mut self) {
-        self.long = Some(self.session.node.barrier.long_guard());
-        self.short = None;
-        self.session.busy.borrow_mut().insert(self.slot);
-    }
-
-    /// The number of elements that may be visited under this hold.
-    pub(super) fn elements_max(&self) -> usize {
-        if self.long.is_some() { usize::MAX } else { SHORT_ELEMENTS_MAX }
-    }
-
-    fn is_large(&mut self) -> bool {
-        let node = &self.session.node;
-        with_store(node, &mut self.locked, |KeyspaceStore(view)| {
+    has_all_keys
+        && with_store(node, locked, |KeyspaceStore(view)| {
             let databases = (0..node.keyspace.databases()).map(DbIndex);
-            databases.filter(|db| node.keyspace.is_slot_used(*db, self.slot)).any(|db| {
+            databases.filter(|db| node.keyspace.is_slot_used(*db, slot)).any(|db| {
                 view.select(db);
-                let (bytes, cursor) = view.measure_slot(self.slot, 0, SHORT_ELEMENTS_MAX);
+                let (bytes, cursor) = view.measure_slot(slot, 0, SHORT_ELEMENTS_MAX);
                 cursor != 0 || bytes > SHORT_BYTES_MAX
             })
         })
-    }
-
-    /// Reads the slot. No keys are evicted for the result while the second value lives.
-    pub(super) async fn read<R: Send + 'static>(
-        &mut self,
-        read: impl FnOnce(&Node, &KeyspaceStore<'_>) -> R + Send + 'static,
-    ) -> anyhow::Result<(R, WorkingMemory)> {
-        let run = |node: &Node, locked: &mut Locked<'static>| {
-            let _transient = TransientScope::enter();
-            let mut memory = WorkingMemory::default();
-            let result = memory.measure(|| with_store(node, locked, |store| read(node, store)));
-            (result, memory)
-        };
-        if self.long.is_none() {
-            return Ok(run(&self.session.node, &mut self.locked));
-        }
-        let node = self.session.node.clone();
-        let mut locked = std::mem::replace(&mut self.locked, Locked::new());
-        let (result, locked) =
-            slotward_tasks::spawn_blocking(move || (run(&node, &mut locked), locked)).await?;
-        self.locked = locked;
-        Ok(result)
-    }
-
-    /// Removes and reports data that had expired before `now`. The caller logs its deletion.
-    pub(super) fn expire(&mut self, expired: &[ExpiredData], now: UnixMillis) {
-        let node = &self.session.node;
-        let limits = &node.live.load().data.limits;
-        let policy = ExpiryPolicy::Delete;
-        let mut db = Db::new(node.keyspace, &mut self.locked, DbIndex(0), now, policy, limits);
-        expired.iter().for_each(|data| data.expire(&mut db));
-        node.take_expired(&mut db);
-    }
-
-    /// Ends a slice of a long hold.
-    pub(super) async fn pause(&self) {
-        if self.long.is_some() {
-            tokio::task::yield_now().await;
-        }
-    }
 }
 
-impl Drop for HeldSlot<'_> {
-    fn drop(&mut self) {
-        if self.long.is_some() {
-            self.session.busy.borrow_mut().remove(&SlotRanges::from_iter([self.slot]));
-        }
+/// Reads a locked slot. A large one is read on another thread, which needs a long hold. No keys are
+/// evicted for the result while the second value lives.
+pub(super) async fn read<R: Send + 'static>(
+    node: &Arc<Node>,
+    locked: &mut Locked<'static>,
+    is_large: bool,
+    read: impl FnOnce(&Node, &KeyspaceStore<'_>) -> R + Send + 'static,
+) -> anyhow::Result<(R, WorkingMemory)> {
+    let run = |node: &Node, locked: &mut Locked<'static>| {
+        let _transient = TransientScope::enter();
+        let mut memory = WorkingMemory::default();
+        let result = memory.measure(|| with_store(node, locked, |store| read(node, store)));
+        (result, memory)
+    };
+    if !is_large {
+        return Ok(run(node, locked));
     }
+    let (node, mut moved) = (node.clone(), std::mem::take(locked));
+    let (result, moved) =
+        slotward_tasks::spawn_blocking(move || (run(&node, &mut moved), moved)).await?;
+    *locked = moved;
+    Ok(result)
 }

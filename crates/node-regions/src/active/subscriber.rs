@@ -1,16 +1,17 @@
 //! The end of a link that receives deltas.
 
+use std::collections::VecDeque;
 use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::Context;
-use slotward_crdt::{Batch, LinkId, RegionId, Subscription};
-use slotward_node::execution::apply::Applier;
+use serde_bytes::ByteBuf;
+use slotward_crdt::{Batch, Delta, LinkId, RegionId, Subscription};
 use slotward_node::replication::verify;
 use slotward_node_base::platform::clock;
 use slotward_node_base::platform::working_memory::WorkingMemory;
 use slotward_topology::SlotRanges;
-use slotward_types::NodeId;
+use slotward_types::{NodeId, Slot};
 use slotward_verify::Mark;
 use tokio::task::yield_now;
 use tokio::time::{MissedTickBehavior, interval, sleep};
@@ -19,14 +20,15 @@ use super::membership::NOT_ACTIVE;
 use super::protocol::{Envelope, LinkMessage, Purpose};
 use super::route::{self, Destination};
 use super::session::{Peer, Session};
-use super::{HEARTBEAT_INTERVAL, messages, reads};
+use super::{HEARTBEAT_INTERVAL, messages, reads, room};
 use crate::connection::Connection;
 use crate::protocol::{Request, SourceMaster};
 use crate::{RETRY_DELAY, status};
 
 /// The time after which a slot whose delta did not fit is requested again.
 const STOP_TIME: Duration = Duration::from_secs(3);
-const DELTAS_PER_YIELD: usize = 256;
+/// In a cluster: the number of slots that are locked at once.
+const DELTAS_PER_MERGE: usize = 1024;
 
 impl Session {
     /// Runs until the connection fails, or the source has none of this master's slots.
@@ -85,10 +87,9 @@ impl Session {
     ) -> anyhow::Result<()> {
         let route = route::current(&self.node, peer.id);
         let mut connection = self.open_link(peer.id, &route, source).await?;
-        let mut chunks = Vec::new();
+        let mut inbox = Inbox::default();
         // The slots that have had a heartbeat since the last tick.
         let mut advanced = SlotRanges::new();
-        let mut memory = WorkingMemory::default();
         let mut ticks = interval(HEARTBEAT_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
@@ -97,26 +98,26 @@ impl Session {
                 _ = ticks.tick() => None,
             };
             match message {
-                Some(LinkMessage::Chunk(index, chunk)) => {
-                    memory.add(chunk.len() as i64);
-                    chunks.push((index, chunk));
-                }
-                Some(LinkMessage::Batch(mut batch)) => {
-                    for (index, chunk) in chunks.drain(..) {
-                        batch
-                            .deltas
-                            .get_mut(index)
-                            .context("a chunk has no delta")?
-                            .chunks
-                            .push(chunk);
+                Some(LinkMessage::Chunk(index, chunk)) => inbox.push_chunk(index, chunk),
+                Some(LinkMessage::Part(batch)) => {
+                    inbox.push_batch(batch)?;
+                    // A step that does not fit is merged in parts. The latest writes stay together.
+                    let bytes_max = room::step_bytes_max(&self.node);
+                    if inbox.bytes > bytes_max {
+                        self.on_batches(peer, link, inbox.take(bytes_max / 2), false).await?;
+                        inbox.on_merged();
                     }
+                }
+                Some(LinkMessage::Batch(batch)) => {
                     // A heartbeat is tiny, but visits every slot. A receiver that has fallen behind would
                     // never catch up if it applied each one.
                     let slots = batch.heartbeat_slots();
                     let is_redundant = connection.has_backlog() && advanced.includes(&slots);
                     advanced.extend(&slots);
-                    self.on_batch(peer, link, batch, !slots.is_empty() && !is_redundant).await?;
-                    memory.set(0);
+                    inbox.push_batch(batch)?;
+                    let with_heartbeats = !slots.is_empty() && !is_redundant;
+                    self.on_batches(peer, link, inbox.take(0), with_heartbeats).await?;
+                    inbox.on_merged();
                 }
                 Some(LinkMessage::Published(batch)) => {
                     messages::publish(&self.worker, &self.master, batch).await
@@ -134,6 +135,7 @@ impl Session {
                     if !route.is_empty() && route != route::current(&self.node, peer.id) {
                         return Ok(());
                     }
+                    self.wait_for_merges().await;
                     // The source does not read while it sends, so waiting to send could deadlock.
                     if connection.is_drained()
                         && let Some(subscription) = self.subscription(peer, link, slots)
@@ -160,13 +162,13 @@ impl Session {
         let resting = stopped.iter().filter(|(_, at)| at.elapsed() < STOP_TIME);
         slots.remove(&resting.map(|(slot, _)| *slot).collect());
         // A merge in progress would outdate a report.
-        let busy = self.busy.borrow();
-        slots.remove(
-            &busy
-                .slots()
-                .filter(|slot| !peer.receiver.borrow().accepts(link, u64::MAX, *slot))
-                .collect(),
-        );
+        let is_new = |slot: &Slot| !peer.receiver.borrow().accepts(link, u64::MAX, *slot);
+        let postponed: SlotRanges = self.busy_slots().slots().filter(is_new).collect();
+        // Slots that start later would get their writes out of order.
+        if self.keeps_order() && postponed.intersects(&slots) {
+            return None;
+        }
+        slots.remove(&postponed);
         let recovery = self.recovery.borrow();
         peer.receiver.borrow_mut().subscribe(
             link,
@@ -177,32 +179,82 @@ impl Session {
         )
     }
 
-    async fn on_batch(
+    /// Merges batches, and then applies their heartbeats.
+    async fn on_batches(
         &self,
         peer: &Peer,
         link: LinkId,
-        mut batch: Batch,
+        mut batches: Vec<Batch>,
         with_heartbeats: bool,
     ) -> anyhow::Result<()> {
-        batch.check_clock(clock::unix_now())?;
-        let mut deltas = std::mem::take(&mut batch.deltas).into_iter();
+        let mut deltas = Vec::new();
+        for batch in &mut batches {
+            deltas.extend(batch.deltas.drain(..).map(|delta| (batch.serial, delta)));
+        }
+        let is_one_step = self.keeps_order();
+        let count = if is_one_step { usize::MAX } else { DELTAS_PER_MERGE };
+        let mut deltas = deltas.into_iter();
         while deltas.len() > 0 {
-            let mut applier = Applier::new(&self.worker);
-            for delta in deltas.by_ref().take(DELTAS_PER_YIELD) {
-                let slot = delta.slot;
-                let is_accepted = || peer.receiver.borrow().accepts(link, batch.serial, slot);
-                self.merge(peer, &mut applier, delta, &is_accepted).await?;
-            }
-            self.node.replication.wake();
+            self.merge(peer, link, deltas.by_ref().take(count), is_one_step).await?;
             yield_now().await;
         }
-        {
+        if with_heartbeats {
+            self.wait_for_merges().await;
+        }
+        for batch in &batches {
             let _barrier = self.worker.participant.enter();
             let may_advance = with_heartbeats && self.may_change_clocks();
             let owned = if may_advance { self.idle_slots() } else { SlotRanges::new() };
-            let note = peer.receiver.borrow_mut().finish(link, &batch, &owned, self.metadata());
+            let note = peer.receiver.borrow_mut().finish(link, batch, &owned, self.metadata());
             note.into_iter().for_each(|note| self.node.log_note(note));
         }
         self.wait_for_disk().await
+    }
+}
+
+/// What has arrived and is not merged yet. No keys are evicted for it.
+#[derive(Default)]
+struct Inbox {
+    /// Of the next batch.
+    chunks: Vec<(usize, ByteBuf)>,
+    /// Each with its size.
+    batches: VecDeque<(Batch, usize)>,
+    bytes: usize,
+    memory: WorkingMemory,
+}
+
+impl Inbox {
+    fn push_chunk(&mut self, index: usize, chunk: ByteBuf) {
+        self.memory.add(chunk.len() as i64);
+        self.chunks.push((index, chunk));
+    }
+
+    fn push_batch(&mut self, mut batch: Batch) -> anyhow::Result<()> {
+        batch.check_clock(clock::unix_now())?;
+        for (index, chunk) in self.chunks.drain(..) {
+            batch.deltas.get_mut(index).context("a chunk has no delta")?.chunks.push(chunk);
+        }
+        let bytes = batch.deltas.iter().map(|delta| size_of::<Delta>() + delta.bytes()).sum();
+        self.batches.push_back((batch, bytes));
+        self.bytes += bytes;
+        self.memory.set(self.bytes);
+        Ok(())
+    }
+
+    /// Takes the oldest batches, until less than `rest` bytes remain, or none.
+    fn take(&mut self, rest: usize) -> Vec<Batch> {
+        let mut taken = Vec::new();
+        while self.bytes >= rest
+            && let Some((batch, bytes)) = self.batches.pop_front()
+        {
+            self.bytes -= bytes;
+            taken.push(batch);
+        }
+        taken
+    }
+
+    /// Call once the batches that were taken are merged.
+    fn on_merged(&mut self) {
+        self.memory.set(self.bytes);
     }
 }

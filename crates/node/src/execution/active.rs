@@ -156,7 +156,7 @@ impl ExecutionContext<'_> {
         for in_slot in changes.chunk_by(|change, next| change.slot == next.slot) {
             let changes = in_slot.iter().map(|it| (&it.key, &it.change));
             for note in node.record_changes(in_slot[0].slot, &store, changes, now) {
-                self.effects.propagate(attachment_command(&note.encode()));
+                self.effects.propagate(attachment_command(&node.regions.active.encode(&note)));
             }
         }
     }

@@ -21,7 +21,7 @@ use crate::node::Node;
 pub(crate) type SharedGuard = OwnedRwLockReadGuard<()>;
 
 /// The multi-slot lock in exclusive mode: slots may be locked in any order.
-pub(crate) struct ExclusiveGuard {
+pub struct ExclusiveGuard {
     _guard: OwnedRwLockWriteGuard<()>,
     /// Contenders queue for this first. The multi-slot lock is strictly fair, so a queue on it
     /// would cost each of them a handoff between threads.
@@ -30,7 +30,7 @@ pub(crate) struct ExclusiveGuard {
 
 impl ExclusiveGuard {
     /// Acquires the lock. The caller holds no slot, and is outside the barrier.
-    pub(crate) async fn acquire(worker: &Worker) -> ExclusiveGuard {
+    pub async fn acquire(worker: &Worker) -> ExclusiveGuard {
         let keyspace = worker.node.keyspace;
         let try_turn = || keyspace.try_lock_any_order();
         let turn = match try_turn() {
@@ -102,7 +102,7 @@ async fn lock_in_order<'w>(
 }
 
 /// Locks another slot. The caller holds the multi-slot lock exclusively and is inside the barrier.
-pub(crate) async fn lock_one_more<'w>(
+pub async fn lock_one_more<'w>(
     worker: &'w Worker,
     slot: Slot,
     barrier_guard: &mut Option<BarrierGuard<'w>>,

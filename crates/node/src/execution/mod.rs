@@ -18,7 +18,7 @@ pub mod eviction;
 pub mod expiry;
 mod holds;
 pub mod in_sync;
-pub(crate) mod locking;
+pub mod locking;
 pub(crate) mod memory_limits;
 mod node_command;
 mod observe;

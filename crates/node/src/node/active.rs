@@ -24,25 +24,12 @@ use super::live::LiveSettings;
 /// Metadata may always use this much beyond `maxmemory`, or this fraction of it.
 const METADATA_BYTES_MIN: u64 = 32 << 20;
 const METADATA_DIVISOR: u64 = 4;
-/// In a cache, more of it takes the place of keys, up to this fraction of `maxmemory`.
-const DISPLACEMENT_DIVISOR: u64 = 2;
-/// Evicting a smaller key frees hardly more than its tombstone takes.
-const DISPLACED_KEY_BYTES_MIN: u64 = 256;
 /// Up to this age, metadata is about to be collected anyway.
 const HEALTHY_STABLE_AGE_MS: i64 = 5000;
-
-fn metadata_allowance(live: &LiveSettings) -> u64 {
-    METADATA_BYTES_MIN.max(live.maxmemory / METADATA_DIVISOR)
-}
 
 /// The encoded notes in some units of a log.
 fn notes_in(units: &[u8]) -> impl Iterator<Item = &[u8]> {
     attachments(units).filter(|bytes| bytes.starts_with(NOTE_PREFIX))
-}
-
-/// The command that carries a note.
-fn note_command(note: &Note) -> OwnedArgs {
-    attachment_command(&note.encode()).into_iter().collect()
 }
 
 impl Node {
@@ -179,7 +166,8 @@ impl Node {
         let name = KeyName { db: db.0, name: key.to_vec() };
         let changes = changes.iter().map(|change| (&name, change));
         let notes = self.record_changes(slot_of(key), &EmptyStore, changes, clock::unix_now());
-        notes.iter().map(note_command).collect()
+        let encoded = notes.iter().map(|note| self.regions.active.encode(note));
+        encoded.map(|note| attachment_command(&note).into_iter().collect()).collect()
     }
 
     /// Adds the command of an expiry or eviction to `out`.
@@ -284,38 +272,30 @@ impl Node {
     }
 
     /// Whether metadata piles up, because another region is unreachable or cannot keep up.
-    pub(crate) fn is_cut_off(&self) -> bool {
+    pub fn is_cut_off(&self) -> bool {
         let stable_at = self.regions.active.stable_at.load(Ordering::Relaxed);
         clock::unix_now().0 - stable_at > HEALTHY_STABLE_AGE_MS
     }
 
-    /// Evicting a key that no other region has frees its metadata too. Any other leaves a tombstone, so
-    /// without these limits the node could evict everything.
-    fn displacement_max(&self, live: &LiveSettings) -> u64 {
-        let bytes_min = self.keyspace.total_keys() * DISPLACED_KEY_BYTES_MIN;
-        if live.eviction_policy.is_none() || self.keyspace.memory_used() < bytes_min {
-            return 0;
-        }
-        live.maxmemory / DISPLACEMENT_DIVISOR
+    /// The memory that metadata may use in addition to `maxmemory`.
+    pub fn metadata_allowance(&self) -> u64 {
+        let maxmemory = self.live.load().maxmemory;
+        let data = if maxmemory > 0 { maxmemory } else { self.keyspace.memory_used() };
+        METADATA_BYTES_MIN.max(data / METADATA_DIVISOR)
     }
 
-    /// Decides how much metadata counts toward `maxmemory`. Call periodically.
-    pub fn update_metadata_limits(&self) {
-        let active = &self.regions.active;
-        let live = self.live.load();
-        let displaces = self.role.load().is_master() && self.is_cut_off();
-        let displacement_max = if displaces { self.displacement_max(&live) } else { 0 };
-        active.metadata_allowance.store(metadata_allowance(&live), Ordering::Relaxed);
-        active.displacement_max.store(displacement_max, Ordering::Relaxed);
-    }
-
-    /// Whether writes must be refused because eviction cannot make room for more metadata.
+    /// Whether writes must be refused because eviction cannot make room for more metadata. Before merge
+    /// version 3, it never can.
     pub(crate) fn has_too_much_metadata(&self, live: &LiveSettings) -> bool {
         let active = &self.regions.active;
-        let excess = active.metadata_bytes().saturating_sub(metadata_allowance(live));
-        live.maxmemory > 0
-            && excess > 0
-            && excess > self.displacement_max(live)
+        if live.maxmemory == 0 {
+            return false;
+        }
+        if active.displacing_bytes() > 0 {
+            return live.eviction_policy.is_none() && self.memory_counted() > live.maxmemory;
+        }
+        active.metadata_bytes() > self.metadata_allowance()
+            && !active.has_v3()
             && self.memory_counted() + active.uncounted_bytes() > live.maxmemory
             && self.is_cut_off()
     }

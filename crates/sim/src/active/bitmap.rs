@@ -1,7 +1,8 @@
 //! A key whose clients change some of its bits, and its specification.
 //!
 //! With only such changes and `DEL`, it must be what one server would have after running the changes that
-//! no deletion has seen, in the order of their versions. With other commands too, regions must converge.
+//! no deletion has seen, in the order of their versions. A `SET` keeps only the changes that have seen it.
+//! With other commands too, regions must converge.
 
 use std::ops::Range;
 use std::rc::Rc;
@@ -17,6 +18,7 @@ use super::spec::{Action, Knowledge, WriteSet};
 
 /// Few enough for changes to overlap, and enough for several blocks.
 const BITS: u64 = 40;
+const VALUE: &[u8] = b"5";
 
 pub(super) fn key() -> KeyName {
     KeyName { db: 2, name: tag_of(SLOT).into() }
@@ -28,27 +30,31 @@ pub(super) enum Usage {
     None,
     Bits,
     BitsAndDeletions,
+    /// One `SET` too.
+    BitsAndValue,
     Any,
 }
 
 impl Usage {
     /// What a deletion removes after a loss of data is left to the other keys' specification.
     pub(super) fn of(number: u64, has_losses: bool) -> Usage {
-        match number % 4 {
+        match number % 7 {
             0 => Usage::Bits,
-            1 if has_losses => Usage::Bits,
-            1 => Usage::BitsAndDeletions,
+            1..=3 if has_losses => Usage::Bits,
+            1 | 2 => Usage::BitsAndDeletions,
+            3 => Usage::BitsAndValue,
             _ => Usage::Any,
         }
     }
 }
 
-/// A change of some bits, or a deletion.
+/// A change of some bits, a deletion, or the `SET`.
 pub(super) struct BitWrite {
     /// Its index among all writes, where it does nothing.
     id: usize,
-    /// Empty for a deletion.
+    /// Empty for the last two.
     bits: Range<u64>,
+    /// Whether the bits are 1, or else whether it is the `SET`.
     is_set: bool,
     seen: WriteSet,
 }
@@ -139,18 +145,29 @@ impl World {
             return;
         }
         let usage = self.plan.bitmap;
-        let may_delete = usage == Usage::Any
-            || (usage == Usage::BitsAndDeletions && self.shards[region].clock().is_confirmed());
+        let is_confirmed = self.shards[region].clock().is_confirmed();
+        // A rebase repeats a change on whatever value the copy has, which this check does not model.
+        if usage == Usage::BitsAndValue && !is_confirmed {
+            return;
+        }
+        let may_delete = usage == Usage::Any || (usage == Usage::BitsAndDeletions && is_confirmed);
         let deletes = may_delete && self.random.below(self.plan.commands_per_deletion) == 0;
         let is_other =
             usage == Usage::Any && self.random.below(self.plan.commands_per_deletion) < 5;
+
+        let sets_value = usage == Usage::BitsAndValue
+            && self.bit_writes.len() > 10
+            && self.bit_writes.iter().all(|it| !it.bits.is_empty());
 
         let mut transaction = self.begin(region, key());
         let kind = transaction.kind();
         if kind.is_none() {
             transaction.record(&[Change::Created]);
         }
-        if deletes && kind.is_some() {
+        if sets_value {
+            transaction.data_mut().set(&key(), &Name::STRING, Some(VALUE.to_vec()));
+            transaction.record_bits(Change::Replaced, 0..0, true);
+        } else if deletes && kind.is_some() {
             transaction.clear();
             transaction.record_bits(Change::Deleted, 0..0, false);
         } else if is_other || kind == Some(Kind::Set) {
@@ -161,12 +178,12 @@ impl World {
         transaction.commit();
     }
 
-    /// Rule 30.
+    /// Rules 30 and 31.
     pub(super) fn check_bitmap(&self, knowledge: &Knowledge, data: &Data) -> Result<(), String> {
         // A concurrent change may take back a deletion that was pruned (rule 33).
         let has_exact_deletions =
             self.plan.bitmap == Usage::BitsAndDeletions && self.plan.prunings == 0;
-        if self.plan.bitmap != Usage::Bits && !has_exact_deletions {
+        if !matches!(self.plan.bitmap, Usage::Bits | Usage::BitsAndValue) && !has_exact_deletions {
             return Ok(());
         }
         let known = self.bit_writes.iter().filter(|it| knowledge.known.contains(it.id));
@@ -176,6 +193,10 @@ impl World {
         changes.sort_by_key(|it| knowledge.version(&self.writes, it.id));
 
         let mut expected = None;
+        if let Some(value) = deletions.iter().find(|it| it.is_set) {
+            changes.retain(|it| it.seen.contains(value.id));
+            expected = Some(VALUE.to_vec());
+        }
         for change in changes {
             write_bits(expected.get_or_insert_default(), change.bits.clone(), change.is_set);
         }

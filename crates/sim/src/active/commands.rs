@@ -6,7 +6,7 @@ use slotward_crdt::{
 
 use super::clients::Transaction;
 use super::data::{OBJECT, SKETCH, encode, union};
-use super::spec::Action;
+use super::spec::{Action, Write};
 
 const GROUP: &[u8] = b"group";
 
@@ -15,6 +15,21 @@ fn json_name(path: &str) -> Name {
     Name {
         kind: Kind::Json,
         member: path.bytes().flat_map(|name| [PATH_SEPARATOR, name]).collect(),
+    }
+}
+
+/// The place of a list's element has the time of its push above these bits.
+const PLACE_TIME_SHIFT: u32 = 40;
+
+/// Gives a write an earlier version, and likewise the place of an element that it has pushed.
+pub(super) fn shift_back(write: &mut Write, amount: u64) {
+    write.version.time.0 -= amount;
+    let Some(Name { kind: Kind::List, member }) = &mut write.name else { return };
+    let place = i128::from_be_bytes(member[..].try_into().expect("a place")) ^ i128::MIN;
+    // The commands before the start are much older.
+    if place.abs() >> PLACE_TIME_SHIFT > i128::from(write.version.time.0 + amount / 2) {
+        let shifted = place - place.signum() * (i128::from(amount) << PLACE_TIME_SHIFT);
+        *member = (shifted ^ i128::MIN).to_be_bytes().to_vec();
     }
 }
 
@@ -184,7 +199,7 @@ impl Transaction<'_> {
     /// A later push lies further out.
     fn specify_pushes(&mut self, is_head: bool, values: &[f64], version: Version) {
         for value in values {
-            let distance = i128::from(version.time.0) << 40
+            let distance = i128::from(version.time.0) << PLACE_TIME_SHIFT
                 | (version.region.index() << 32 | self.world.writes.len()) as i128;
             let place = if is_head { -distance } else { distance } ^ i128::MIN;
             let name = Name::new(Kind::List, &place.to_be_bytes());

@@ -118,13 +118,18 @@ impl World {
         {
             link.sender.subscribe(subscription, &slots(), &source.metadata, &mut source.recovery);
         }
-        let with_heartbeat = self.random.chance(700);
-        for slot in link.sender.due_slots(&source.metadata, with_heartbeat) {
-            let visit =
-                link.sender.visit(slot, &source.metadata, Some(&*source.data), with_heartbeat);
-            visit.map_err(|error| error.to_string())?;
+        for slot in link.sender.lacking_slots(&source.metadata, |_| true) {
+            // A slot may be locked for longer than a link waits.
+            if !self.random.chance(20) {
+                let visit = link.sender.visit(slot, &source.metadata, &*source.data);
+                visit.map_err(|error| error.to_string())?;
+            }
         }
-        if let Some(batch) = link.sender.take_batch() {
+        if self.random.chance(700) {
+            link.sender.add_heartbeat(&source.last_heartbeat);
+        }
+        let batch = link.sender.take_batch();
+        if !batch.is_empty() {
             source.wait_replicated();
             link.batches.push_back((batch, source.knowledge.clone()));
         }

@@ -13,6 +13,7 @@ mod commands;
 mod data;
 mod links;
 mod members;
+mod order;
 mod repairs;
 mod shard;
 mod spec;
@@ -104,7 +105,8 @@ struct World {
 ///
 /// The first violation.
 pub fn run(seed: u64, report: &mut Report) -> Result<(), String> {
-    World::new(seed).run(report).map_err(|violation| format!("seed {seed}: {violation}"))
+    let outcome = order::run(seed).and_then(|()| World::new(seed).run(report));
+    outcome.map_err(|violation| format!("seed {seed}: {violation}"))
 }
 
 impl World {
@@ -220,6 +222,9 @@ impl World {
                 &mut shard.recovery,
                 Timestamp::at(now),
             );
+            if let Some(Note::Advance(groups)) = notes.last() {
+                shard.last_heartbeat.clone_from(groups);
+            }
             shard.append(notes);
         }
         shard.metadata.collect(SLOT, self.random.below(4) as usize);
@@ -262,7 +267,27 @@ impl World {
         let error = if self.random.chance(50) { WRONG_CLOCK_MS } else { 0 };
         let shard = &mut self.shards[region];
         shard.change_master(len, may_lack_data, Timestamp::at(UnixMillis(now.0 + error)));
+        self.correct_start(region, now, error > 0);
+    }
+
+    /// Rule 29. The wrong time may also be that of an earlier master.
+    fn correct_start(&mut self, region: usize, now: UnixMillis, is_late: bool) {
+        let first_write = self.writes.len();
+        let has_clients =
+            is_late && !self.plan.is_standby && !self.shards[region].clock().is_confirmed();
+        for _ in 0..if has_clients { self.random.below(4) } else { 0 } {
+            self.run_command(region);
+        }
+        let shard = &mut self.shards[region];
+        let before = shard.clock().vector[shard.id];
         shard.apply(shard.metadata.correct_start(&slots(), Timestamp::at(now)));
+        let amount = before.0 - shard.clock().vector[shard.id].0;
+        self.writes[first_write..].iter_mut().for_each(|write| commands::shift_back(write, amount));
+        // The specification now has other versions than the log before this point.
+        if self.writes.len() > first_write {
+            shard.replicated = shard.end();
+            shard.saved = shard.end();
+        }
     }
 
     fn inject_fault(&mut self, report: &mut Report) {

@@ -24,9 +24,17 @@ pub(super) fn restore(
     version: Version,
 ) -> Result<(), String> {
     let live = own.live_in(writes, address);
-    if !has_tentative_removal(writes, theirs, key)
-        || !live.iter().any(|id| writes[*id].version.region == version.region)
-    {
+    let is_own = |id: &usize| writes[*id].version.region == version.region;
+    // The removal of a member's TTL leaves no value, but is a write to its key.
+    let is_unseen_persist = |id: usize| {
+        let Write { key: written, action, .. } = &writes[id];
+        matches!(action, Action::Assign(at, _) if at.is_infinite())
+            && written == key
+            && is_own(&id)
+            && !theirs.known.contains(id)
+    };
+    let has_written = live.iter().any(is_own) || (0..writes.len()).any(is_unseen_persist);
+    if !has_tentative_removal(writes, theirs, key) || !has_written {
         return Err("data was restored without a reason".to_owned());
     }
     let values = own.values(writes);

@@ -4,7 +4,7 @@
 use std::rc::Rc;
 
 use slotward_crdt::{
-    Clock, Identity, Metadata, Note, Receiver, Recovery, RegionId, Timestamp, may_send,
+    Clock, Identity, Metadata, Note, Progress, Receiver, Recovery, RegionId, Timestamp, may_send,
 };
 use slotward_topology::SlotRanges;
 use slotward_types::{ReplOffset, Slot};
@@ -41,6 +41,7 @@ pub(super) struct Shard {
     pub(super) knowledge: Rc<Knowledge>,
     pub(super) metadata: Metadata,
     pub(super) recovery: Recovery,
+    pub(super) last_heartbeat: Vec<(Progress, SlotRanges)>,
     /// By region.
     pub(super) receivers: Vec<Receiver>,
     log: Vec<Unit>,
@@ -66,6 +67,7 @@ impl Shard {
             knowledge: Rc::default(),
             metadata: Metadata::new(1),
             recovery: Recovery::default(),
+            last_heartbeat: Vec::new(),
             receivers: Vec::new(),
             log: Vec::new(),
             replicated: 0,
@@ -85,8 +87,9 @@ impl Shard {
 
     /// Logs notes that have taken effect, with the current data.
     pub(super) fn append(&mut self, notes: Vec<Note>) {
+        let encode = if self.end().is_multiple_of(2) { Note::encode } else { Note::encode_short };
         self.log.push(Unit {
-            notes: notes.iter().map(Note::encode).collect(),
+            notes: notes.iter().map(encode).collect(),
             data: self.data.clone(),
             knowledge: self.knowledge.clone(),
         });
@@ -128,6 +131,7 @@ impl Shard {
         self.counted = regions(&seats, |seat| seat != Seat::Vacant);
         self.seats = seats;
         self.recovery = Recovery::default();
+        self.last_heartbeat.clear();
     }
 
     fn start_epoch(&mut self) {

@@ -173,11 +173,19 @@ impl Knowledge {
                 // A member of the later key keeps a TTL that it has already taken over.
                 let kept = of_key(new);
                 let is_kept = |id: &usize| kept.contains(id) && !is_expiry(id);
-                expired.into_iter().filter(|id| !is_kept(id)).for_each(|id| self.removed.insert(id));
+                expired
+                    .into_iter()
+                    .filter(|id| !is_kept(id))
+                    .for_each(|id| self.removed.insert(id));
                 return Ok(());
             }
-            let is_certain =
-                |id: &usize| time(id) > at && matches!(writes[*id].action, Action::Assign(..));
+            // A restored value is older than its write.
+            let is_certain = |id: &usize| match writes[*id].action {
+                Action::Assign(_, precedence) => {
+                    precedence != Precedence::Restored && time(id) > at
+                }
+                _ => false,
+            };
             if data.iter().all(is_certain) && expired.iter().any(|id| !new.known.contains(*id)) {
                 return Err("expired data was merged with a later key".to_owned());
             }

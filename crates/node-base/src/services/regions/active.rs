@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwapOption;
 use parking_lot::Mutex;
-use slotward_crdt::{Metadata, REGIONS_MAX, RegionId, Timestamp};
+use slotward_crdt::{Metadata, Note, REGIONS_MAX, RegionId, Timestamp};
 use slotward_regions::active::{ActiveMaster, Membership, Roster};
 use slotward_types::UnixMillis;
 
@@ -50,10 +50,8 @@ pub struct ActiveState {
     pub messages_dropped: AtomicU64,
     /// The keys that the other regions must not take for unused.
     pub reads: Reads,
-    /// The size beyond which metadata takes the place of keys in a cache.
-    pub metadata_allowance: AtomicU64,
-    /// How much of it may do so at the moment.
-    pub displacement_max: AtomicU64,
+    /// The metadata that exceeds its allowance even without tombstones, in bytes.
+    pub displacing: AtomicU64,
 }
 
 impl ActiveState {
@@ -92,14 +90,17 @@ impl ActiveState {
     #[inline]
     pub fn uncounted_bytes(&self) -> u64 {
         let Some(bytes) = self.metadata.get().map(Metadata::bytes) else { return 0 };
-        bytes - self.displacing_part(bytes)
+        bytes.saturating_sub(self.displacing.load(Ordering::Relaxed))
     }
 
-    /// The part of this much metadata that takes the place of keys.
-    #[inline]
-    pub fn displacing_part(&self, bytes: u64) -> u64 {
-        let excess = bytes.saturating_sub(self.metadata_allowance.load(Ordering::Relaxed));
-        excess.min(self.displacement_max.load(Ordering::Relaxed))
+    /// The other part, which counts like keys.
+    pub fn displacing_bytes(&self) -> u64 {
+        self.metadata_bytes().min(self.displacing.load(Ordering::Relaxed))
+    }
+
+    /// A note's bytes for the log, in the shortest form that all nodes read.
+    pub fn encode(&self, note: &Note) -> Vec<u8> {
+        if self.has_v3() { note.encode_short() } else { note.encode() }
     }
 
     /// The timestamp for a write or a heartbeat. Timestamps never go back, so a clock that jumped

@@ -1,0 +1,82 @@
+//! Keeps a master's metadata within its allowance while nothing becomes stable.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use slotward_crdt::{Note, Pruning, RegionId, Vector};
+use slotward_topology::SlotRanges;
+use slotward_types::Slot;
+use tokio::task::yield_now;
+use tokio::time::sleep;
+
+use super::HEARTBEAT_INTERVAL;
+use super::session::Session;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// The allowance is used in eighths. Metadata may keep six, the seventh starts the next sweep, and the
+/// last is for the writes meanwhile.
+const PARTS: u64 = 8;
+const KEPT_PARTS: u64 = 6;
+/// The work of one note, for which writers may have to wait.
+const SLOTS_PER_NOTE: usize = 64;
+const RECORDS_PER_SLOT: usize = 512;
+/// The tombstones that a region lacks are kept for it if it lags by no more than this.
+const LAG_MS_MAX: i64 = 2000;
+
+impl Session {
+    pub(super) async fn keep_pruning(&self) {
+        let active = &self.node.regions.active;
+        // What the last sweep has left is the metadata of data that exists.
+        let mut left = 0;
+        loop {
+            let is_needed = active.has_v3() && self.node.is_cut_off();
+            let part = self.node.metadata_allowance() / PARTS;
+            let bytes = active.metadata_bytes();
+            left = if is_needed { left.min(bytes) } else { 0 };
+            if is_needed && bytes > left.max(KEPT_PARTS * part) + part {
+                self.sweep().await;
+                left = active.metadata_bytes();
+            }
+            // Only a sweep frees what an eviction leaves behind. A cache that evicted for metadata as it
+            // grows would therefore evict everything.
+            active.displacing.store(left.saturating_sub(KEPT_PARTS * part), Ordering::Relaxed);
+            sleep(if is_needed && bytes > part { POLL_INTERVAL } else { HEARTBEAT_INTERVAL }).await;
+        }
+    }
+
+    async fn sweep(&self) {
+        let owned: Vec<Slot> = self.owned_slots().slots().collect();
+        for chunk in owned.chunks(SLOTS_PER_NOTE) {
+            let slots = SlotRanges::from_iter(chunk.iter().copied());
+            let Pruning { until: end, known } = self.pruning(&slots);
+            loop {
+                let until = end.min(self.metadata().pruning_horizon(&slots, RECORDS_PER_SLOT));
+                {
+                    let _barrier = self.worker.participant.enter();
+                    if !self.is_writable() {
+                        return;
+                    }
+                    let pruning = Pruning { until, known: known.clone() };
+                    self.node.log_note(Note::Prune(slots.clone(), pruning));
+                }
+                yield_now().await;
+                if until == end {
+                    break;
+                }
+            }
+        }
+        self.node.replication.wake();
+    }
+
+    /// Spares the tombstones that are still on their way to a region that keeps up.
+    fn pruning(&self, slots: &SlotRanges) -> Pruning {
+        let now = self.now();
+        let own = self.identity.region;
+        let mut known: Vec<(RegionId, Vector)> =
+            self.peers.iter().map(|it| (it.id, it.receiver.borrow().known_writes(slots))).collect();
+        known.retain(|(_, writes)| now.millis().0 - writes[own].millis().0 <= LAG_MS_MAX);
+        let current: Vec<RegionId> = known.iter().map(|(id, _)| *id).chain([own]).collect();
+        let until = known.iter().map(|(_, writes)| writes.earliest(&current)).min();
+        Pruning { until: until.unwrap_or(now), known }
+    }
+}
