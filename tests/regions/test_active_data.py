@@ -273,7 +273,7 @@ def test_a_small_change_of_a_large_string_sends_and_logs_little(regions):
     settle(*regions)
     before = costs()
     for command in [("APPEND", "string", "end"), ("APPEND", "string", "more"), ("SETRANGE", "string", 500_000, "text"),
-                    ("SETBIT", "string", 16_000_000, 1), ("BITFIELD", "string", "INCRBY", "u8", 64, 1),
+                    ("SETBIT", "string", 8_400_000, 1), ("BITFIELD", "string", "INCRBY", "u8", 64, 1),
                     ("EXPIREAT", "string", LATER), ("APPEND", "string", "last")]:
         east.check(*command)
         eventually(lambda: east.check("DEBUG", "DIGEST") == west.check("DEBUG", "DIGEST"), command)

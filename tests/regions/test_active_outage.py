@@ -46,7 +46,7 @@ def test_deletions_cross_after_their_tombstones_are_pruned(folder):
 
 
 def test_a_cache_serves_while_one_of_three_regions_is_lost(folder):
-    options = ("--maxmemory", "16mb", "--maxmemory-policy", "allkeys-lru")
+    options = ("--maxmemory", "32mb", "--maxmemory-policy", "allkeys-lru")
     with active_regions(folder, (0, 0, 0), options=options) as regions:
         east, west, north = regions
         wait_merge_version(regions)

@@ -9,7 +9,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::clock::{Timestamp, Vector, Version};
+use crate::clock::{RegionId, Timestamp, Vector, Version};
 use crate::element::{Element, Precedence};
 use crate::name::{KeyName, Kind, Name};
 use crate::short::Short;
@@ -173,6 +173,11 @@ impl Record {
         })
     }
 
+    /// See [`Short::of_set`].
+    pub(crate) fn of_set(key: &KeyName, version: Version) -> Record {
+        Record::new(key, None, |out| out.extend_from_slice(&Short::of_set(version).encode()))
+    }
+
     pub(crate) fn of_member(key: &KeyName, name: &Name, mut element: Element) -> Record {
         if name.kind != Kind::Patch {
             element.strip();
@@ -227,6 +232,11 @@ impl Record {
     /// Whether this is a head that has nothing left from before a write that has replaced its key.
     pub(crate) fn replaces_key(&self) -> bool {
         self.short().is_some_and(Short::replaces_key)
+    }
+
+    /// See [`Short::is_superseded_by`].
+    pub(crate) fn is_superseded_by(&self, region: RegionId) -> bool {
+        self.short().is_some_and(|short| short.is_superseded_by(region))
     }
 
     pub(crate) fn len(&self) -> usize {

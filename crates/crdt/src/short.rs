@@ -32,6 +32,17 @@ impl Short {
     /// Its encoded size. Any other body is longer, since it has a vector and an element.
     pub(crate) const LEN: usize = 10;
 
+    /// The head that `SET` leaves, if the key has nothing to keep from earlier writes.
+    pub(crate) fn of_set(version: Version) -> Short {
+        let assigned = CHANGED | REMOVED | ASSIGNED;
+        Short { version, flags: CLEARED | assigned | assigned << EXPIRY_SHIFT }
+    }
+
+    /// Whether a later `SET` by this region keeps nothing of this head.
+    pub(crate) fn is_superseded_by(self, region: RegionId) -> bool {
+        self.version.region == region && self.flags & CREATED == 0
+    }
+
     /// The short form of a head, if it has one.
     pub(crate) fn of_head(head: &Head) -> Option<Short> {
         let mut flags = flags_of(&head.string) | flags_of(&head.expiry) << EXPIRY_SHIFT;

@@ -100,6 +100,14 @@ impl Table {
         (head, members.into_iter().flatten().filter_map(Record::member))
     }
 
+    /// Whether a region's `SET` changes no record of its key but this head, and keeps nothing of that.
+    pub(crate) fn is_plain_set(&self, head: &Record, region: RegionId) -> bool {
+        let mut records = self.records_from(head).peekable();
+        let old = records.next_if_eq(&head);
+        old.is_none_or(|old| old.is_superseded_by(region))
+            && records.next().is_none_or(|next| !next.has_same_key(head))
+    }
+
     /// Rules out most keys without building an address to search for.
     fn may_have(&self, key: &KeyName) -> bool {
         let hash = key_hash(&key.name);

@@ -297,10 +297,18 @@ impl<'a> Writer<'a> {
     }
 
     fn replace(&mut self, new: Option<&dyn Store>, key: &KeyName, version: Version) {
-        let start = self.records.len();
-        let kind = self.state.replace(new, key, version, &mut self.records);
-        self.state.insert(&self.records[start..]);
+        let kind = new.and_then(|store| store.kind(key));
         self.clear_positions(key);
+        // The most common write needs no record decoded.
+        if kind == Some(Kind::String) {
+            let head = Record::of_set(key, version);
+            if self.state.table().is_plain_set(&head, version.region) {
+                return self.push(head);
+            }
+        }
+        let start = self.records.len();
+        self.state.replace(new.zip(kind), key, version, &mut self.records);
+        self.state.insert(&self.records[start..]);
         if kind == Some(Kind::List) {
             let len = self.store.count(key, usize::MAX);
             self.splice(key, Splice::Insert(Span::pushed(version, false, len)));
@@ -360,14 +368,14 @@ impl SlotState {
         Record::of_member(key, name, element)
     }
 
-    /// Deletes a key, and assigns the elements that it has in `new`. Returns their type.
+    /// Deletes a key, and assigns the elements that it has in `new`, with their type.
     fn replace(
         &self,
-        new: Option<&dyn Store>,
+        new: Option<(&dyn Store, Kind)>,
         key: &KeyName,
         version: Version,
         out: &mut Vec<Record>,
-    ) -> Option<Kind> {
+    ) {
         let stable = self.clock.progress.stable;
         // The key's tombstone stands for all elements. Only counters keep their own (rule 5).
         let clear = |kind: Kind, element: &mut Element| {
@@ -386,7 +394,7 @@ impl SlotState {
         clear(Kind::String, &mut head.string);
         clear(Kind::Expiry, &mut head.expiry);
         for (name, mut element) in members {
-            let is_stored = || new.is_some_and(|store| store.value(key, &name).is_some());
+            let is_stored = || new.is_some_and(|(store, _)| store.value(key, &name).is_some());
             // An earlier removal has reset this counter. Its record would only get a new version, and
             // be logged again with each deletion for as long as a region is unreachable.
             if !element.runs.is_empty() && !element.exists() && !is_stored() {
@@ -399,8 +407,7 @@ impl SlotState {
             out.push(Record::of_member(key, &name, element));
         }
         head.fill = None;
-        let kind = new.and_then(|store| store.kind(key));
-        if let Some((kind, store)) = kind.zip(new) {
+        if let Some((store, kind)) = new {
             assign(&mut head.expiry);
             if kind == Kind::String {
                 assign(&mut head.string);
@@ -409,6 +416,5 @@ impl SlotState {
             }
         }
         out.push(Record::of_head(key, head));
-        kind
     }
 }

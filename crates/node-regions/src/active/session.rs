@@ -266,6 +266,7 @@ impl Session {
         let mut links = BTreeMap::<(RegionId, NodeId), JoinHandle<()>>::new();
         let mut link_ids = (0..).map(LinkId);
         let started_at = Instant::now();
+        let mut skips_heartbeat = false;
         while self.is_current() {
             // One region with a slow clock must not hold back the timestamps for the others.
             let latest = self.peer_times().max();
@@ -277,7 +278,10 @@ impl Session {
             // Neither a heartbeat nor an expiry can be taken back if the clock is ahead.
             let trusts_clock = latest.is_some() || started_at.elapsed() > TIME_CHECK_TIMEOUT;
             self.wait_for_merges().await;
-            let owned = if trusts_clock { self.heartbeat() } else { self.owned_slots() };
+            // A heartbeat visits every slot, which is most of what an idle master does.
+            skips_heartbeat = !skips_heartbeat && self.is_idle();
+            let beats = trusts_clock && !skips_heartbeat;
+            let owned = if beats { self.heartbeat() } else { self.owned_slots() };
             if !self.publish(&owned, trusts_clock) {
                 let open = || {
                     self.node.log_note(Note::Open(self.owned_slots(), self.identity, self.now()))
@@ -296,6 +300,16 @@ impl Session {
             }
             sleep(HEARTBEAT_INTERVAL).await;
         }
+    }
+
+    /// Whether nothing waits for the next heartbeat. Before merge version 3, expiry always does.
+    fn is_idle(&self) -> bool {
+        let active = &self.node.regions.active;
+        active.has_v3()
+            && active.metadata_bytes() == 0
+            && active.unconfirmed.load(Ordering::Relaxed) == 0
+            && !self.last_heartbeat.borrow().is_empty()
+            && self.reads.borrow().is_empty()
     }
 
     /// The time by the clock of each other region that has ever replied.
