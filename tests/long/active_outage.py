@@ -70,8 +70,8 @@ def test_a_full_cache_serves_while_the_other_region_is_lost(folder):
             rate, longest_s = cache.serve(60)
             peak = peak_resident_bytes(node)
             print(f"{phase}: {rate:.1%} hits of {usual_rate:.1%}, {node.call('DBSIZE')} keys, "
-                  f"{east.infos('metadata_bytes')[0] >> 20} MiB of metadata, peak {peak >> 20} of {planned / 2 ** 20:.0f} MiB, "
-                  f"longest batch {longest_s:.2f} s", flush=True)
+                  f"{east.infos('metadata_bytes')[0] >> 20} MiB of metadata, "
+                  f"peak {peak >> 20} of {planned / 2 ** 20:.0f} MiB, longest batch {longest_s:.2f} s", flush=True)
             assert peak <= planned and rate >= usual_rate - guarantees.hit_rate_margin()
 
         assert lost.call("SAVE")

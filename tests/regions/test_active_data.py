@@ -54,6 +54,8 @@ CONFLICTS = {
     "bits merge": ("", "SETBIT K 1 1; SETBIT K 80 1", "SETBIT K 2 1; BITFIELD K SET u4 4 15", "BITCOUNT K", 7),
     "also in a written string": ("SET K abc", "SETRANGE K 0 X", "SETRANGE K 2 YZ", "GET K", b"XbYZ"),
     "the later bit wins": ("", "BITFIELD K SET u8 0 255", "SETBIT K 0 0", "GET K", b"\x7f"),
+    "even if it was set there": ("BITFIELD K SET u2 0 3", "BITFIELD K SET u2 0 0", "SETBIT K 0 1; BITFIELD K SET u1 1 1",
+                                 "BITCOUNT K", 2),
     "a new bit survives DEL": ("SETBIT K 0 1", "SETBIT K 7 1", "DEL K", "GET K", b"\x01"),
     "but not a new string": ("SET K old", "SET K new", "SETRANGE K 0 X", "GET K", b"new"),
     "the later APPEND wins": ("SET K a", "APPEND K b", "APPEND K c", "GET K", b"ac"),

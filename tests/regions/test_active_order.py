@@ -93,3 +93,15 @@ def test_a_job_arrives_after_its_data(regions, has_outage):
                 producer.pipeline([("HSET", f"job:{number}", "data", "x" * 2000), ("LPUSH", "jobs", f"job:{number}")])
         working.result()
     settle(*regions)
+
+
+@pytest.mark.parametrize("remover", [0, 1], ids=["same region", "other region"])
+@pytest.mark.parametrize("removal", [("DEL", "text"), ("SET", "text", "")], ids=["DEL", "SET"])
+def test_an_appended_string_arrives_with_its_transaction(regions, remover, removal):
+    """The link has carried the same bytes before, but the receiver no longer has them."""
+    clients = producer, worker = [Client(region.masters()[0]) for region in regions]
+    for _ in range(2):
+        producer.pipeline([("MULTI",), ("APPEND", "text", "x" * 5000), ("LPUSH", "texts", 1), ("EXEC",)])
+        assert worker.pipeline([("BRPOP", "texts", 60), ("STRLEN", "text")]) == [[b"texts", b"1"], 5000]
+        clients[remover].check(*removal)
+        settle(*regions)

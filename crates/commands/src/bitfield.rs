@@ -281,7 +281,7 @@ fn bitfield(call: &mut Call<'_>) -> Result<(), CmdError> {
         return read_all(call, &key, &ops);
     }
     let writes = ops.iter().filter(|op| op.action != Action::Get);
-    let needed = writes.clone().map(Op::bytes_needed).max().unwrap_or(0);
+    let needed = writes.map(Op::bytes_needed).max().unwrap_or(0);
     let len = call.db.stored_string(&key).map_or(0, |value| value.len());
     check_growth(call, len, needed)?;
     // The lookup above also finds a string that has expired.
@@ -295,12 +295,15 @@ fn bitfield(call: &mut Call<'_>) -> Result<(), CmdError> {
             results.iter().filter(|(_, changed)| *changed).count().max(usize::from(grows));
         (results, changes)
     })?;
-    if changes > 0 {
-        call.effects.add_changes(changes as u64);
-        for op in writes {
+    for (op, (reply, _)) in ops.iter().zip(&replies) {
+        // As with `SETBIT`, writing the same bits again counts in active regions.
+        if op.action != Action::Get && (reply.is_some() || changes > 0) {
             let bits = op.bit_offset..op.bit_offset + op.field_type.bits;
             call.effects.elements.patched(&key, bits, std::mem::take(&mut creates));
         }
+    }
+    if changes > 0 {
+        call.effects.add_changes(changes as u64);
         call.notify(EventClass::STRING, "setbit", key.bytes);
     }
     call.reply.array(replies.len());

@@ -143,6 +143,8 @@ fn setbit(call: &mut Call<'_>) -> Result<(), CmdError> {
         value.with_bytes(|bytes| bytes.get(byte).is_some_and(|b| (b & mask != 0) == on))
     });
     if is_unchanged {
+        // Like `SADD` of an existing member, it counts against another region's concurrent write.
+        call.effects.elements.patched(&key, offset..offset + 1, false);
         call.reply.integer(i64::from(on));
         return Ok(());
     }

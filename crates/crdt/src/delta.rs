@@ -63,6 +63,8 @@ enum Item<K> {
     /// Since merge version 3, and before any key: all keys follow whole, because the source has pruned
     /// tombstones up to these versions.
     Pruned(Vector),
+    /// Since merge version 3: the first item of a delta that has an [`Item::Prefix`].
+    HasPrefixes,
 }
 
 /// Some or all of a key's elements, with their values.
@@ -160,9 +162,40 @@ impl Delta {
 
     /// Whether it lists all keys of the slot, so that merging it visits the receiver's too.
     pub fn has_all_keys(&self) -> bool {
-        let first =
-            self.chunks.first().map(|chunk| postcard::from_bytes::<Item<(u16, &Bytes)>>(chunk));
-        self.is_copy() || matches!(first, Some(Ok(Item::Pruned(_))))
+        self.is_copy() || matches!(self.first_item(), Some(Item::Pruned(_)))
+    }
+
+    /// Whether it leaves out the start of a string.
+    pub fn has_prefixes(&self) -> bool {
+        matches!(self.first_item(), Some(Item::HasPrefixes))
+    }
+
+    fn first_item(&self) -> Option<Item<(u16, &Bytes)>> {
+        postcard::from_bytes(self.chunks.first()?).ok()
+    }
+
+    /// Whether a store lacks the start of a string that these deltas of one slot leave out. A string that
+    /// one of them replaces is taken to be there for the next.
+    ///
+    /// # Errors
+    ///
+    /// If a delta is damaged.
+    pub fn lack_prefix<'d>(
+        deltas: impl IntoIterator<Item = &'d Delta>,
+        store: &dyn Store,
+    ) -> Result<bool, Error> {
+        let mut replaced = BTreeSet::new();
+        let mut is_lacking = false;
+        for delta in deltas {
+            delta.for_each_key(|key, mut state| {
+                let has_value = state.elements.contains_key(&Name::STRING) && !state.lacks_string;
+                if has_value && !replaced.contains(&key) {
+                    is_lacking |= !state.complete_string(store, &key);
+                    replaced.insert(key);
+                }
+            })?;
+        }
+        Ok(is_lacking)
     }
 
     /// The approximate encoded size.
@@ -212,11 +245,16 @@ impl Delta {
         match string.single_value() {
             Some(value) if may_shorten => prefix = sent.shorten(key, value),
             Some(value) => sent.remember(key, value),
-            None => {}
+            None => sent.remember(key, &[]),
         }
         self.push_filled(Name::STRING, string);
         if let Some(prefix) = prefix {
             self.push(&Item::Prefix(prefix));
+            if !self.has_prefixes() {
+                let mut marker = Vec::new();
+                encode(&Item::<&KeyName>::HasPrefixes, &mut marker);
+                self.chunks[0].splice(..0, marker);
+            }
         }
     }
 
@@ -265,6 +303,7 @@ impl Delta {
                     (Item::Pruned(versions), None) if self.vector.includes(&versions) => {
                         pruned = versions;
                     }
+                    (Item::HasPrefixes, None) => {}
                     (Item::Fill(fill), Some((_, state))) => state.fill = Some(fill),
                     (Item::Plain(name, value), Some((_, state)))
                         if name.kind > Kind::String && name.accepts(&value) =>

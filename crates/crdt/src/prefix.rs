@@ -1,7 +1,7 @@
 //! Leaves out of a delta the start of a long string that the link has already carried, as after `APPEND`.
 //!
 //! This only shortens the message. A receiver that no longer has that start refuses the delta, and its
-//! next subscription gets the whole string (rule 32).
+//! next subscription gets the whole string (rule 32). Where order matters, it refuses the whole step.
 
 use std::collections::BTreeMap;
 
@@ -79,11 +79,15 @@ impl SentStrings {
 
     /// Remembers a string that is about to be sent. Returns the one before it.
     fn replace(&mut self, key: &KeyName, value: &[u8]) -> Option<Sent> {
-        if !self.is_enabled || value.len() < LEN_MIN {
+        let is_long = self.is_enabled && value.len() >= LEN_MIN;
+        if !is_long && self.last.is_empty() {
             return None;
         }
         let address = xxh3_64_with_seed(&key.name, self.serial << 16 | u64::from(key.db));
         let before = self.forget(address);
+        if !is_long {
+            return None;
+        }
         let hashes = value.chunks(BLOCK_BYTES).map(xxh3_64).collect();
         let sent = Sent { len: value.len(), hashes };
         self.memory_bytes += sent.memory_bytes();
@@ -97,7 +101,7 @@ impl SentStrings {
         before
     }
 
-    /// Notes that a string is sent whole.
+    /// Notes that a string is sent whole. An empty one stands for any other state of the key.
     pub(crate) fn remember(&mut self, key: &KeyName, value: &[u8]) {
         self.replace(key, value);
     }

@@ -133,8 +133,18 @@ impl Session {
             }
         };
 
-        let merges = self.accept(peer, link, by_slot, locked);
+        let mut merges = self.accept(peer, link, by_slot, locked);
         let all = Busy::new(self, merges.iter());
+        if is_one_step && self.lacks_prefix(&mut merges, &mut hold).await? {
+            // Later steps build on this one, so all slots must be subscribed again.
+            let mut receiver = peer.receiver.borrow_mut();
+            for slot in Slot::all() {
+                if receiver.accepts(link, u64::MAX, slot) {
+                    receiver.on_delta(slot, false);
+                }
+            }
+            return Ok(());
+        }
         let mut merges = self.merge_small(merges, room, is_one_step, &mut hold).await;
         // A large delta holds up only its own slot, unless the others must wait for it anyway.
         let is_pending = |merge: &SlotMerge| matches!(merge.outcome, Outcome::Pending);
@@ -184,6 +194,30 @@ impl Session {
             peer.receiver.borrow_mut().on_delta(moved.slot, false);
         }
         merges
+    }
+
+    /// Whether a delta would be refused by rule 32, as after an eviction here.
+    async fn lacks_prefix(
+        &self,
+        merges: &mut [SlotMerge],
+        hold: &mut Hold<'_>,
+    ) -> anyhow::Result<bool> {
+        for merge in merges.iter_mut().filter(|it| it.deltas.iter().any(|it| it.has_prefixes())) {
+            let deltas = merge.deltas.clone();
+            let is_large = deltas.iter().map(|it| it.bytes()).sum::<usize>() > SHORT_BYTES_MAX;
+            if is_large {
+                hold.make_long();
+            }
+            let (is_lacking, _) =
+                slot_access::read(&self.node, &mut merge.locked, is_large, move |_, store| {
+                    Delta::lack_prefix(deltas.iter().map(Arc::as_ref), store)
+                })
+                .await?;
+            if is_lacking? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Merges all but the large deltas. Returns the merges by slot.
