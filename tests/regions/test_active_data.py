@@ -39,6 +39,7 @@ CONFLICTS = {
     "LT keeps the lower one": ("", "ZADD K LT 3 m", "ZADD K LT 9 m", "ZSCORE K m", b"3"),
     "the longer TTL wins": ("SET K v", f"EXPIREAT K {LATER}", f"EXPIREAT K {SOON}", "EXPIRETIME K", LATER),
     "but a string keeps its own": ("", f"SET K a EXAT {LATER}", f"SET K b EXAT {SOON}", "EXPIRETIME K", SOON),
+    "KEEPTTL gives no TTL": (f"SET K a EXAT {SOON}", f"EXPIREAT K {LATER}", "SET K b KEEPTTL", "EXPIRETIME K", LATER),
     "PERSIST is the longest": (f"SET K v EXAT {SOON}", "PERSIST K", f"EXPIREAT K {LATER}", "TTL K", -1),
     "expired data does not return": ("", "HSET K a 1; PEXPIRE K 1", "SET K live", "GET K", b"live"),
     "nor take later data with it": ("", "HSET K a 1; PEXPIRE K 1", "HSET K b 2", "HKEYS K", [b"b"]),

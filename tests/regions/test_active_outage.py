@@ -1,5 +1,7 @@
 """A region keeps serving while another is unreachable, with a bound on its metadata."""
 
+import time
+
 from support.active import active_regions, drive, settle, wait_merge_version
 from support.command_table import Client
 from support.harness import eventually
@@ -62,3 +64,32 @@ def test_a_cache_serves_while_one_of_three_regions_is_lost(folder):
             assert east.nodes[0].call("DBSIZE") > 1000
         settle(*regions)
         assert north.call("MGET", "deleted", "last") == [None, b"1"]
+
+
+def test_a_survivor_that_has_restarted_frees_its_expired_keys(folder):
+    with active_regions(folder, (0, 0), options=("--maxmemory", "200mb")) as (east, west):
+        wait_merge_version([east, west])
+        node = east.nodes[0]
+        with disconnected(east, west):
+            node.call("SAVE")
+            node.kill()
+            node.start()
+            drive(east, [("SET", "kept", 1)])
+            flood(east, lambda name: [("SET", name, 1, "PX", 1)])
+            assert node.call("DBSIZE") < WRITES / 2
+        settle(east, west)
+        assert west.nodes[0].call("KEYS", "*") == [b"kept"]
+
+
+def test_two_caches_that_have_filled_apart_keep_the_newest_keys(folder):
+    options = ("--maxmemory", "40mb", "--maxmemory-policy", "allkeys-lru")
+    with active_regions(folder, (0, 0), options=options) as regions:
+        wait_merge_version(regions)
+        with disconnected(*regions):
+            for age in ("old", "new"):
+                for region in regions:
+                    drive(region, [("SET", f"{age}:{region.name}:{number}", "x" * 5000) for number in range(2000)])
+                # Idle times count whole seconds.
+                time.sleep(2)
+        settle(*regions)
+        assert len(regions[0].nodes[0].call("KEYS", "new:*")) > 3000

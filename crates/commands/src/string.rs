@@ -466,9 +466,8 @@ fn set_with_options(call: &mut Call<'_>, key: &Key<'_>) -> Result<(), CmdError> 
         return Ok(());
     }
     let value = call.arg(2);
-    call.db.set_string(key, value, options.set_expiry(expires_at));
+    options.store(call, key, value, expires_at);
     call.effects.add_changes(1);
-    call.effects.elements.replaced(key);
     call.notify(EventClass::STRING, "set", key.bytes);
     if expires_at.is_some() {
         call.notify(EventClass::GENERIC, "expire", key.bytes);

@@ -258,6 +258,11 @@ impl Clock {
         self.resumed.map(|resumed| resumed.written)
     }
 
+    /// If the slot is not confirmed: the time at which its new master took over.
+    pub fn resumed_at(&self) -> Option<UnixMillis> {
+        self.resumed.map(|resumed| resumed.floor.millis())
+    }
+
     /// Whether the slot has never been compared with another region.
     pub fn is_blank(&self) -> bool {
         self.resumed.is_some_and(|resumed| resumed.is_blank)

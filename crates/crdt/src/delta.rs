@@ -14,12 +14,14 @@ use crate::name::{KeyName, Kind, Name};
 use crate::plant::{Plant, planted};
 use crate::prefix::{Prefix, SentStrings};
 use crate::record::{Fill, Head, Record};
-use crate::store::Store;
+use crate::store::{Access, Store};
 use crate::stream::Cursor;
 use crate::{Error, encode};
 
 /// The size at which a chunk is complete.
 const CHUNK_BYTES: usize = 256 << 10;
+/// The age from which a write no longer counts as a use of its key just now. Idle times are in seconds.
+const LATE_MS: i64 = 500;
 
 /// A slot's changes, or a copy of the whole slot.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -65,6 +67,8 @@ enum Item<K> {
     Pruned(Vector),
     /// Since merge version 3: the first item of a delta that has an [`Item::Prefix`].
     HasPrefixes,
+    /// Since merge version 3: the use of a key that was not written just now.
+    Access(Access),
 }
 
 /// Some or all of a key's elements, with their values.
@@ -89,6 +93,8 @@ pub(crate) struct KeyState {
     pub(crate) prefix: Option<Prefix>,
     /// In a delta: the versions of the tombstones that it may lack.
     pub(crate) pruned: Vector,
+    /// In a delta: see [`Item::Access`].
+    pub(crate) access: Option<Access>,
 }
 
 impl KeyState {
@@ -304,6 +310,7 @@ impl Delta {
                         pruned = versions;
                     }
                     (Item::HasPrefixes, None) => {}
+                    (Item::Access(access), Some((_, state))) => state.access = Some(access),
                     (Item::Fill(fill), Some((_, state))) => state.fill = Some(fill),
                     (Item::Plain(name, value), Some((_, state)))
                         if name.kind > Kind::String && name.accepts(&value) =>
@@ -374,6 +381,7 @@ impl SlotState {
         let mut members = BTreeMap::from_iter(records.iter().filter_map(|record| record.member()));
         self.add_partners(store, key, &head, &mut members);
         delta.push(&Item::Key(key, Vector::default(), store.count(key, members.len() + 1)));
+        self.push_access(delta, store, key, records[0].changed(), sent);
         let has_one_writer = head.changed().versions().count() == 1;
         let Head { mut string, expiry, .. } = head;
         // Rule 10 needs the expiry time, whether or not it has changed.
@@ -401,6 +409,26 @@ impl SlotState {
         }
     }
 
+    /// After an outage, each region would otherwise take the other's keys for the newest, and evict its
+    /// own. Since evictions cross, none would remain.
+    fn push_access(
+        &self,
+        delta: &mut Delta,
+        store: &View<'_>,
+        key: &KeyName,
+        changed: Vector,
+        sent: &SentStrings,
+    ) {
+        let now = self.clock.progress.heard[self.clock.identity.region];
+        let is_late = now.millis().0 - changed.latest().millis().0 > LATE_MS;
+        if sent.is_enabled
+            && is_late
+            && let Some(access) = store.access(key)
+        {
+            delta.push(&Item::Access(access));
+        }
+    }
+
     fn push_whole_key(
         &self,
         delta: &mut Delta,
@@ -411,6 +439,7 @@ impl SlotState {
         let (head, members) = self.table().key(key);
         let mut members = BTreeMap::from_iter(members);
         delta.push(&Item::Key(key, head.cleared, store.count(key, usize::MAX)));
+        self.push_access(delta, store, key, head.changed(), sent);
         if head.definite != head.cleared {
             delta.push(&Item::Definite(head.definite));
         }

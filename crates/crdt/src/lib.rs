@@ -66,7 +66,7 @@ pub use plant::{Plant, plant};
 pub use positions::{Span, Splice};
 pub use prune::Pruning;
 pub use recovery::{Recovery, Report};
-pub use store::{Edit, EmptyStore, GroupEdit, ListEdit, Store};
+pub use store::{Access, Edit, EmptyStore, GroupEdit, ListEdit, Store};
 pub use write::{Change, ListChange};
 
 /// Why a note, a delta or a slot cannot be processed.

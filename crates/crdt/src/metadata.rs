@@ -66,6 +66,11 @@ impl SlotState {
         self.table().elements
     }
 
+    /// The slot's share of [`Metadata::bytes`].
+    pub fn bytes(&self) -> u64 {
+        self.table().bytes() as u64
+    }
+
     pub(crate) fn edit_table(&mut self, edit: impl FnOnce(&mut Table)) {
         edit(Arc::make_mut(self.table.get_or_insert_default()));
         self.table.take_if(|table| table.is_empty());

@@ -11,7 +11,7 @@ use crate::merge::{MergeOptions, Merged};
 use crate::name::{KeyName, Kind, Name, decode_expiry};
 use crate::note::Note;
 use crate::record::Record;
-use crate::store::Edit;
+use crate::store::{Access, Edit};
 use crate::stream::{self, News};
 
 pub(crate) struct Output<'a> {
@@ -35,6 +35,7 @@ pub(crate) struct Output<'a> {
     /// Of the current key: see [`KeyState::order`].
     order: BTreeMap<Name, usize>,
     news: News,
+    access: Option<Access>,
 }
 
 impl<'a> Output<'a> {
@@ -62,6 +63,7 @@ impl<'a> Output<'a> {
             discarded: Vec::new(),
             order: BTreeMap::new(),
             news: News::new(),
+            access: None,
         }
     }
 
@@ -81,6 +83,7 @@ impl<'a> Output<'a> {
     pub(crate) fn begin_key(&mut self, news: News, other: &mut KeyState) {
         self.order = std::mem::take(&mut other.order);
         self.news = news;
+        self.access = other.access;
     }
 
     /// Completes and emits the edit of the current key. Call even if no element changes.
@@ -96,6 +99,7 @@ impl<'a> Output<'a> {
         let splices = self.store.index_list_edit(&mut edit);
         list::push_notes(self.slot, &edit.key, &splices, &mut self.notes);
         if !edit.is_empty() {
+            edit.access = self.access.filter(|_| self.store.kind(&edit.key).is_none());
             (self.emit)(edit);
         }
     }

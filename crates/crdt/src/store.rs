@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 
+use serde::{Deserialize, Serialize};
 use slotward_types::{Slot, UnixMillis};
 
 use crate::name::{EntryId, KeyName, Kind, Name};
@@ -17,6 +18,11 @@ pub trait Store {
 
     /// The key's type.
     fn kind(&self, _key: &KeyName) -> Option<Kind> {
+        None
+    }
+
+    /// What eviction knows about the key.
+    fn access(&self, _key: &KeyName) -> Option<Access> {
         None
     }
 
@@ -76,6 +82,15 @@ pub trait Store {
     }
 }
 
+/// How recently or how often a key was used, whichever the eviction policy goes by. The other is 0.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Access {
+    /// The time since its last use.
+    pub idle_seconds: u32,
+    /// Its LFU counter.
+    pub count: u8,
+}
+
 /// A store without keys. That is enough to record removals.
 pub struct EmptyStore;
 
@@ -103,6 +118,8 @@ pub struct Edit {
     pub expires_at: Option<UnixMillis>,
     /// Whether that time must be written.
     pub changes_expiry: bool,
+    /// The key's use in the other region, if it is new here and arrives late.
+    pub access: Option<Access>,
 }
 
 impl Edit {

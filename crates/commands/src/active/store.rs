@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use slotward_crdt::{
-    EntryId, KeyName, Kind, Name, PATH_SEPARATOR, Store, encode_expiry, encode_score,
+    Access, EntryId, KeyName, Kind, Name, PATH_SEPARATOR, Store, encode_expiry, encode_score,
 };
 use slotward_json::elements::{self, Element};
 use slotward_keyspace::{Db, DbIndex, EntryRef, Expiring, Item, Stream, StreamId, ValueRef};
@@ -60,6 +60,11 @@ impl Store for KeyspaceStore<'_> {
 
     fn kind(&self, key: &KeyName) -> Option<Kind> {
         self.stored(key).map(kind_of)
+    }
+
+    fn access(&self, key: &KeyName) -> Option<Access> {
+        let (idle_seconds, count) = self.0.access_in(DbIndex(key.db), &self.0.key(&key.name))?;
+        Some(Access { idle_seconds, count })
     }
 
     fn count(&self, key: &KeyName, limit: usize) -> usize {

@@ -79,8 +79,7 @@ fn msetex(call: &mut Call<'_>) -> Result<(), CmdError> {
     let expiry_time = expires_at.map(|at| digits.format(at.0).as_bytes());
     for index in (2..pairs_end).step_by(2) {
         let (key, value): (Key<'_>, _) = (call.key(index), call.arg(index + 1));
-        call.db.set_string(&key, value, options.set_expiry(expires_at));
-        call.effects.elements.replaced(&key);
+        options.store(call, &key, value, expires_at);
         call.notify(EventClass::STRING, "set", key.bytes);
         // Propagate one `SET` per key, for replicas that lack this command.
         match expiry_time {

@@ -1,6 +1,6 @@
 //! The options that `SET`, `GETEX` and `MSETEX` share.
 
-use slotward_keyspace::SetExpiry;
+use slotward_keyspace::{Key, Kind, SetExpiry};
 use slotward_types::UnixMillis;
 
 use super::compare::Compare;
@@ -152,8 +152,28 @@ impl<'a> Options<'a> {
         self.expiry.map(|expiry| expiry.resolve(now, command)).transpose()
     }
 
+    /// Stores a value, and reports that change.
+    pub(super) fn store(
+        &self,
+        call: &mut Call<'_>,
+        key: &Key<'_>,
+        value: &[u8],
+        expires_at: Option<UnixMillis>,
+    ) {
+        // A TTL that is only kept may be stale, so other regions must not take it for a new one.
+        let is_edit = self.keep_ttl
+            && call.effects.elements.are_tracked()
+            && call.db.kind(key) == Some(Kind::String);
+        call.db.set_string(key, value, self.set_expiry(expires_at));
+        if is_edit {
+            call.effects.elements.edited(key);
+        } else {
+            call.effects.elements.replaced(key);
+        }
+    }
+
     /// Returns whether to set, keep or clear the key's TTL.
-    pub(super) fn set_expiry(&self, expires_at: Option<UnixMillis>) -> SetExpiry {
+    fn set_expiry(&self, expires_at: Option<UnixMillis>) -> SetExpiry {
         match expires_at {
             Some(at) => SetExpiry::At(at),
             None if self.keep_ttl => SetExpiry::Keep,

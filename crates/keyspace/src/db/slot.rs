@@ -33,6 +33,12 @@ impl Db<'_> {
         self.table_at(db, key.slot)?.find(key.hash, key.bytes).map(EntryView::entry_ref)
     }
 
+    /// The idle seconds and the LFU counter of such a key. The access rule tracks one, and the other is 0.
+    pub fn access_in(&self, db: DbIndex, key: &Key<'_>) -> Option<(u32, u8)> {
+        let access = self.table_at(db, key.slot)?.find(key.hash, key.bytes)?.access();
+        Some((self.clock.idle_seconds(access), self.clock.count(access)))
+    }
+
     /// Visits the slot's keys in all databases, including expired ones. No value may be offloaded.
     pub fn for_each_stored(&self, slot: Slot, visit: &mut dyn FnMut(DbIndex, EntryRef<'_>)) {
         self.assert_held(slot);

@@ -122,6 +122,7 @@ impl Session {
         if by_slot.is_empty() {
             return Ok(());
         }
+        self.wait_for_sweep().await;
         let room = Room::make(&self.worker, is_one_step).await;
         let (turn, mut hold, locked) = loop {
             // One long hold after another would keep a barrier action from ever running.

@@ -1,9 +1,9 @@
 //! Keeps a master's metadata within its allowance while nothing becomes stable.
 
 use std::sync::atomic::Ordering;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use slotward_crdt::{Note, Pruning, RegionId, Vector};
+use slotward_crdt::{Note, Pruning, RegionId, SlotState, Vector};
 use slotward_topology::SlotRanges;
 use slotward_types::Slot;
 use tokio::task::yield_now;
@@ -20,6 +20,8 @@ const KEPT_PARTS: u64 = 6;
 /// The work of one note, for which writers may have to wait.
 const SLOTS_PER_NOTE: usize = 64;
 const RECORDS_PER_SLOT: usize = 512;
+/// While metadata displaces data, the next sweep comes after this time, to find what was deleted since.
+const DISPLACING_INTERVAL: Duration = Duration::from_secs(1);
 /// The tombstones that a region lacks are kept for it if it lags by no more than this.
 const LAG_MS_MAX: i64 = 2000;
 
@@ -28,14 +30,17 @@ impl Session {
         let active = &self.node.regions.active;
         // What the last sweep has left is the metadata of data that exists.
         let mut left = 0;
+        let mut swept_at = Instant::now();
         loop {
             let is_needed = active.has_v3() && self.node.is_cut_off();
             let part = self.node.metadata_allowance() / PARTS;
             let bytes = active.metadata_bytes();
             left = if is_needed { left.min(bytes) } else { 0 };
-            if is_needed && bytes > left.max(KEPT_PARTS * part) + part {
-                self.sweep().await;
-                left = active.metadata_bytes();
+            let is_outdated = left > KEPT_PARTS * part && swept_at.elapsed() > DISPLACING_INTERVAL;
+            if is_outdated || (is_needed && bytes > left.max(KEPT_PARTS * part) + part) {
+                let _turn = self.pruning.lock().await;
+                left = self.sweep().await;
+                swept_at = Instant::now();
             }
             // Only a sweep frees what an eviction leaves behind. A cache that evicted for metadata as it
             // grows would therefore evict everything.
@@ -44,8 +49,16 @@ impl Session {
         }
     }
 
-    async fn sweep(&self) {
+    /// Lets a sweep finish, since merges would add metadata faster than it could drop any.
+    pub(super) async fn wait_for_sweep(&self) {
+        drop(self.pruning.lock().await);
+    }
+
+    /// Returns the bytes that it has left. They exclude later writes to the slots that it has passed.
+    async fn sweep(&self) -> u64 {
         let owned: Vec<Slot> = self.owned_slots().slots().collect();
+        let bytes_of = |slot: &Slot| self.metadata().read(*slot, SlotState::bytes);
+        let mut left = 0;
         for chunk in owned.chunks(SLOTS_PER_NOTE) {
             let slots = SlotRanges::from_iter(chunk.iter().copied());
             let Pruning { until: end, known } = self.pruning(&slots);
@@ -54,7 +67,7 @@ impl Session {
                 {
                     let _barrier = self.worker.participant.enter();
                     if !self.is_writable() {
-                        return;
+                        return left;
                     }
                     let pruning = Pruning { until, known: known.clone() };
                     self.node.log_note(Note::Prune(slots.clone(), pruning));
@@ -64,8 +77,10 @@ impl Session {
                     break;
                 }
             }
+            left += chunk.iter().filter_map(bytes_of).sum::<u64>();
         }
         self.node.replication.wake();
+        left
     }
 
     /// Spares the tombstones that are still on their way to a region that keeps up.

@@ -1,7 +1,9 @@
 //! Tells the other regions which keys clients read, so that no region evicts them as unused. These
 //! are hints: they are neither logged nor repeated.
 
+use slotward_crdt::{Access, KeyName};
 use slotward_keyspace::{Db, DbIndex, ExpiryPolicy, Locked};
+use slotward_node::Node;
 use slotward_node::execution::worker::Worker;
 use slotward_node_base::platform::clock;
 use slotward_node_base::services::regions::reads::ReadKey;
@@ -14,6 +16,22 @@ pub(super) async fn apply(worker: &Worker, keys: &[ReadKey]) {
     for slice in keys.chunks(KEYS_PER_YIELD) {
         touch(worker, slice);
         yield_now().await;
+    }
+}
+
+/// Gives keys that a merge has just created the use that they have had in the other region.
+pub(super) fn restore(node: &Node, locked: &mut Locked<'static>, accesses: &[(KeyName, Access)]) {
+    if accesses.is_empty() {
+        return;
+    }
+    let limits = &node.live.load().data.limits;
+    let now = clock::unix_now();
+    let mut db = Db::new(node.keyspace, locked, DbIndex(0), now, ExpiryPolicy::Ignore, limits);
+    for (key, Access { idle_seconds, count }) in accesses {
+        db.select(DbIndex(key.db));
+        // A region without an LFU policy has no count.
+        let count = Some(*count).filter(|count| *count > 0);
+        db.restore_access(&node.keyspace.key(&key.name), Some(*idle_seconds), count);
     }
 }
 

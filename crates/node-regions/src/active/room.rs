@@ -11,6 +11,10 @@ use tokio::task::yield_now;
 const MARGIN_DIVISOR: u64 = 10;
 /// The most deltas that wait for the rest of their step. Clients wait while it is merged.
 const STEP_BYTES_MAX: u64 = 128 << 20;
+/// While it is merged, a delta is also held as commands, data, metadata, notes and a part of the log.
+const MERGE_BYTES_PER_BYTE: u64 = 8;
+/// Even a full node takes steps of this fraction of `maxmemory`.
+const FULL_STEP_DIVISOR: u64 = 32;
 
 /// The memory up to which deltas are merged, if there is a limit.
 fn limit(node: &Node) -> Option<u64> {
@@ -26,9 +30,10 @@ fn is_within(node: &Node, limit: u64) -> bool {
 
 /// The size of the deltas that a link may keep in memory, in order to make one step of them.
 pub(super) fn step_bytes_max(node: &Node) -> usize {
-    // The data that they add needs as much again.
-    let room = limit(node).map(|limit| limit.saturating_sub(node.memory_counted()) / 2);
-    room.unwrap_or(u64::MAX).min(STEP_BYTES_MAX) as usize
+    let Some(limit) = limit(node) else { return STEP_BYTES_MAX as usize };
+    let by_room = limit.saturating_sub(node.memory_counted()) / MERGE_BYTES_PER_BYTE;
+    let when_full = node.live.load().maxmemory / FULL_STEP_DIVISOR;
+    by_room.max(when_full).min(STEP_BYTES_MAX) as usize
 }
 
 /// What was known about the memory before some deltas were merged.

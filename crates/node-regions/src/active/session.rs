@@ -81,6 +81,8 @@ pub(super) struct Session {
     pub(super) busy: RefCell<Vec<SlotRanges>>,
     /// Held while many slots are merged, so that heartbeats get their turn.
     pub(super) merging: tokio::sync::Mutex<()>,
+    /// Held during a sweep for tombstones.
+    pub(super) pruning: tokio::sync::Mutex<()>,
     /// Blank slots whose keys are in a rollback file.
     pub(super) saved: tokio::sync::Mutex<SlotRanges>,
     /// When this master first refused writes for a `leave`.
@@ -120,6 +122,7 @@ pub(super) fn start(
         reads: RefCell::default(),
         stopped: RefCell::default(),
         busy: RefCell::default(),
+        pruning: tokio::sync::Mutex::default(),
         merging: tokio::sync::Mutex::default(),
         saved: tokio::sync::Mutex::default(),
         leaving_since: Cell::default(),

@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 
 use anyhow::ensure;
 use slotward_commands::{ExpiredData, KeyspaceStore};
-use slotward_crdt::{Delta, Edit, MergeOptions, Merged, Report};
+use slotward_crdt::{Access, Delta, Edit, KeyName, MergeOptions, Merged, Report};
 use slotward_keyspace::{Db, DbIndex, ExpiryPolicy, Locked};
 use slotward_node::Node;
 use slotward_node::execution::apply::Applier;
@@ -18,6 +18,7 @@ use slotward_resp::OwnedArgs;
 use slotward_types::{Slot, UnixMillis};
 use tokio::task::yield_now;
 
+use super::reads;
 use super::room::Room;
 use super::slot_access::{self, SHORT_BYTES_MAX, SHORT_ELEMENTS_MAX};
 
@@ -29,6 +30,8 @@ struct Plan {
     /// What they remove that had expired before `now`.
     expired: Vec<ExpiredData>,
     now: UnixMillis,
+    /// The use of the keys that they create, where it is known.
+    accesses: Vec<(KeyName, Access)>,
     merged: Merged,
     /// By how much the data grows, if there is a `maxmemory`.
     added_bytes: u64,
@@ -45,6 +48,7 @@ impl Plan {
         let has_limit = node.live.load().maxmemory > 0;
         let mut commands = Vec::new();
         let mut expired = Vec::new();
+        let mut accesses = Vec::new();
         let mut growth = 0;
         let now = clock::unix_now();
         let mut emit = |edit: Edit| {
@@ -53,6 +57,7 @@ impl Plan {
             }
             expired.extend(store.expired_data(&edit, now));
             store.push_edit(&edit, &mut commands);
+            accesses.extend(edit.access.map(|access| (edit.key, access)));
         };
         let active = &node.regions.active;
         let options =
@@ -64,7 +69,7 @@ impl Plan {
             "the other region uses database {last_db}, which this node lacks: raise `databases`"
         );
         let added_bytes = growth.max(0) as u64;
-        Ok(merged.map(|merged| Plan { commands, expired, now, merged, added_bytes }))
+        Ok(merged.map(|merged| Plan { commands, expired, now, accesses, merged, added_bytes }))
     }
 }
 
@@ -192,6 +197,7 @@ impl SlotMerge {
             applier.run_locked(&commands, &mut self.locked);
             pause().await;
         }
+        reads::restore(node, &mut self.locked, &plan.accesses);
         self.unlogged.commands.append(&mut plan.commands);
         let active = &node.regions.active;
         for note in plan.merged.notes {

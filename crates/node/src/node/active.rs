@@ -24,6 +24,9 @@ use super::live::LiveSettings;
 /// Metadata may always use this much beyond `maxmemory`, or this fraction of it.
 const METADATA_BYTES_MIN: u64 = 32 << 20;
 const METADATA_DIVISOR: u64 = 4;
+/// The TTLs of a slot that is not confirmed may be stale, or its host's clock wrong. Its keys expire in
+/// the background only after this time, or if their metadata piles up. A copy takes that back (rule 26).
+const UNCONFIRMED_EXPIRY_DELAY_MS: i64 = 60_000;
 /// Up to this age, metadata is about to be collected anyway.
 const HEALTHY_STABLE_AGE_MS: i64 = 5000;
 
@@ -260,15 +263,19 @@ impl Node {
         !self.is_active_region() || may_evict || active.has_v3() || active.status.lock().stopped > 0
     }
 
-    /// Whether a slot's keys are deleted in the background up to this time. The TTLs of a slot that is
-    /// not confirmed may be stale. Before merge version 3, rule 11 applies too.
+    /// Whether a slot's keys are deleted in the background up to this time. Before merge version 3, that
+    /// is definite, so rule 11 applies.
     pub(crate) fn may_expire_in(&self, slot: Slot, time: UnixMillis) -> bool {
         let active = &self.regions.active;
-        !self.is_active_region()
-            || active.metadata().clock(slot).is_some_and(|it| {
-                it.is_confirmed()
-                    && (active.has_v3() || it.expiry_horizon(&active.counted()) >= time)
-            })
+        if !self.is_active_region() {
+            return true;
+        }
+        let Some(clock) = active.metadata().clock(slot) else { return false };
+        if !active.has_v3() {
+            return clock.is_confirmed() && clock.expiry_horizon(&active.counted()) >= time;
+        }
+        clock.resumed_at().is_none_or(|at| time.0 - at.0 > UNCONFIRMED_EXPIRY_DELAY_MS)
+            || active.metadata_bytes() > self.metadata_allowance() / 2
     }
 
     /// Whether metadata piles up, because another region is unreachable or cannot keep up.
