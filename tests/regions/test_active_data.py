@@ -238,6 +238,21 @@ def test_deleting_counters_does_not_log_those_deleted_earlier(regions):
     assert east.pipeline([("HGETALL", "views"), ("DEL", "views")]) == [[b"0:0", b"5"], 1]
 
 
+def test_nor_does_the_other_region_get_them_again(regions):
+    east, west = clients(regions)
+    totals = []
+    for period in range(20):
+        east.pipeline([("HINCRBY", "views", f"{period}:{page}", 1) for page in range(200)]
+                      + [("DEL", "views"), ("SET", "period", period)])
+        while west.check("GET", "period") != b"%d" % period:
+            time.sleep(0.002)
+        totals.append((east.node.info("regions")["region_sent_bytes"],
+                       west.node.info("replication")["master_repl_offset"]))
+    for column in zip(*totals):
+        costs = [after - before for before, after in itertools.pairwise(column)]
+        assert min(costs[-5:]) < 2 * max(costs[:2])
+
+
 def test_clients_and_indexes_see_merged_writes(regions):
     east, west = clients(regions)
     blocked = Client(west.node)

@@ -360,7 +360,7 @@ impl SlotState {
             let (head, _) = self.table().key(&key);
             // The receiver takes an element that is missing after a deletion for deleted.
             if !since.includes(&head.cleared) {
-                self.push_whole_key(&mut delta, store, &key, sent);
+                self.push_whole_key(&mut delta, store, &key, &since, sent);
                 continue;
             }
             self.push_changes(&mut delta, store, head, records, &since, sent);
@@ -429,11 +429,13 @@ impl SlotState {
         }
     }
 
+    /// `known` covers the writes that the receiver has.
     fn push_whole_key(
         &self,
         delta: &mut Delta,
         store: &View<'_>,
         key: &KeyName,
+        known: &Vector,
         sent: &mut SentStrings,
     ) {
         let (head, members) = self.table().key(key);
@@ -453,8 +455,15 @@ impl SlotState {
             None => delta.push(&Item::Plain(name, value.into())),
         });
         delta.push_cursors(store, key, |_| true);
-        for (name, element) in members {
-            delta.push_element(store, key, name, element);
+        for (name, element) in &members {
+            // A hash of counters that is deleted again and again would send all its tombstones each time.
+            let is_needless = sent.is_enabled
+                && element.is_reset_counter()
+                && known.includes(&element.changed)
+                && name.partner().is_none_or(|expiry| !members.contains_key(&expiry));
+            if !is_needless {
+                delta.push_element(store, key, name.clone(), element.clone());
+            }
         }
     }
 
@@ -489,7 +498,7 @@ impl SlotState {
             if store.kind(&key) == Some(Kind::Unsupported) {
                 return Err(Error::Unsupported(key));
             }
-            self.push_whole_key(&mut delta, store, &key, sent);
+            self.push_whole_key(&mut delta, store, &key, &Vector::default(), sent);
         }
         Ok(delta)
     }

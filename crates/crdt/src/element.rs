@@ -185,6 +185,11 @@ impl Element {
         self.base.is_some() || self.assignment.is_some() || self.has_increments()
     }
 
+    /// Whether this is the tombstone of a counter, which outlasts later deletions of its key (rule 5).
+    pub(crate) fn is_reset_counter(&self) -> bool {
+        !self.runs.is_empty() && !self.exists()
+    }
+
     /// Whether the value is a counter's, and not that of a single assignment.
     pub(crate) fn is_sum(&self) -> bool {
         self.has_increments() || (self.base.is_some() && self.assignment.is_some())
@@ -417,10 +422,12 @@ impl Element {
         let bases = self.base.as_ref().zip(other.base.as_ref());
         let base = bases.map(|(own, other)| if sides.prefers_other { other } else { own }).cloned();
 
-        // A side that has seen a run and lacks it has pruned its tombstone.
+        // A side that has seen a run and lacks it has pruned its tombstone, or left it out of the delta.
         let mut runs = self.runs.clone();
         runs.retain(|run| {
-            !sides.other.covers(run.version()) || other.runs.iter().any(|it| it.first == run.first)
+            !run.is_live()
+                || !sides.other.covers(run.version())
+                || other.runs.iter().any(|it| it.first == run.first)
         });
         for run in &other.runs {
             match runs.iter_mut().find(|own| own.first == run.first) {

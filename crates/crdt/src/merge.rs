@@ -4,6 +4,7 @@
 //! metadata, which the caller applies and logs as one transaction (rule 3).
 
 use std::borrow::Borrow;
+use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
@@ -231,27 +232,42 @@ impl SlotState {
         let seen = other.mark(&Name::EXPIRY).unwrap_or(sides.other);
         if other.has_unseen_deletion(&sides.own)
             && self.pruned_beyond(&seen).is_none()
-            && let Some(vacated) = self.superseded_records(&key, &seen)
+            && let Some(vacated) = self.superseded_records(&key, &seen, &other)
         {
             out.records.extend(vacated);
             out.adopt(key, other);
         } else {
             other.expand();
+            let start = out.records.len();
             self.merge_key(key, other, sides, stable, out);
+            // A deletion visits the tombstones of earlier ones, which need not be logged again.
+            out.records.extract_if(start.., |record| self.table().contains(record)).for_each(drop);
         }
     }
 
-    /// If a vector covers all changes to a key: the records that remove those of its members.
-    fn superseded_records(&self, key: &KeyName, vector: &Vector) -> Option<Vec<Record>> {
+    /// If a vector covers all changes to a key: the records that remove those of its members. The
+    /// tombstones of counters stay, since a delta may leave them out.
+    fn superseded_records(
+        &self,
+        key: &KeyName,
+        vector: &Vector,
+        other: &KeyState,
+    ) -> Option<Vec<Record>> {
         let (head, members) = self.table().key(key);
         if !vector.includes(&head.changed()) {
             return None;
         }
-        members
-            .map(|(name, element)| {
-                vector.includes(&element.changed).then(|| Record::vacant(key, Some(&name)))
-            })
-            .collect()
+        let plain = LazyCell::new(|| BTreeSet::from_iter(other.plain.iter().map(|(name, _)| name)));
+        let mut vacated = Vec::new();
+        for (name, element) in members {
+            if !vector.includes(&element.changed) {
+                return None;
+            }
+            if !element.is_reset_counter() || plain.contains(&name) {
+                vacated.push(Record::vacant(key, Some(&name)));
+            }
+        }
+        Some(vacated)
     }
 
     /// The names of a key's string and of its members with a record. With `is_filled`, of all members.

@@ -108,6 +108,11 @@ impl Table {
             && records.next().is_none_or(|next| !next.has_same_key(head))
     }
 
+    /// Whether it has this record, with the same contents.
+    pub(crate) fn contains(&self, record: &Record) -> bool {
+        self.records_from(record).next().is_some_and(|own| own.bytes() == record.bytes())
+    }
+
     /// Rules out most keys without building an address to search for.
     fn may_have(&self, key: &KeyName) -> bool {
         let hash = key_hash(&key.name);

@@ -397,7 +397,7 @@ impl SlotState {
             let is_stored = || new.is_some_and(|(store, _)| store.value(key, &name).is_some());
             // An earlier removal has reset this counter. Its record would only get a new version, and
             // be logged again with each deletion for as long as a region is unreachable.
-            if !element.runs.is_empty() && !element.exists() && !is_stored() {
+            if element.is_reset_counter() && !is_stored() {
                 continue;
             }
             clear(name.kind, &mut element);

@@ -406,7 +406,7 @@ mod tests {
     #[test]
     fn every_planted_bug_is_found() {
         // These find the rarest bugs. If the simulation changes, the search only takes longer.
-        let hints = [92, 131, 292, 548, 553, 685, 870, 3722];
+        let hints = [104, 127, 133, 170, 176, 179, 780, 877, 1629, 2489];
         for &bug in Plant::ALL {
             plant(Some(bug));
             let seed = hints
