@@ -78,7 +78,7 @@ def test_a_survivor_that_has_restarted_frees_its_expired_keys(folder):
             flood(east, lambda name: [("SET", name, 1, "PX", 1)])
             assert node.call("DBSIZE") < WRITES / 2
         settle(east, west)
-        assert west.nodes[0].call("KEYS", "*") == [b"kept"]
+        assert west.call("KEYS", "*") == [b"kept"]
 
 
 def test_two_caches_that_have_filled_apart_keep_the_newest_keys(folder):

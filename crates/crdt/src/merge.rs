@@ -59,6 +59,37 @@ pub(crate) fn expired_by(expiry: Option<Vec<u8>>, vector: &Vector) -> Option<Tim
     (!planted(Plant::MergesExpiredData)).then(|| Timestamp::at(at))
 }
 
+/// Lists the stored elements that a delta affects without having them. Returns the key's type if it keeps
+/// elements that are still not listed.
+fn list_affected(
+    store: &View<'_>,
+    key: &KeyName,
+    rewritten: &BTreeSet<Name>,
+    own: &mut KeyState,
+    merged: &mut KeyState,
+    load: impl Fn(&Name) -> Element,
+) -> Option<Kind> {
+    let is_data = |(name, element): &(&Name, &Element)| name.kind.is_data() && element.exists();
+    let mut touched = own.elements.iter().filter(is_data).count();
+    // An object that was replaced or removed may hold values that the other side has not seen.
+    for inner in rewritten.iter().flat_map(|name| store.descendants(key, name)) {
+        touched += usize::from(!merged.elements.contains_key(&inner));
+        // Rule 10 needs to know that this side's data has survived.
+        let element = own.elements.entry(inner.clone()).or_insert_with_key(&load);
+        merged.elements.entry(inner).or_insert_with(|| element.clone());
+    }
+    let mut untouched = store.kind(key).filter(|_| touched < store.count(key, touched + 1));
+    let best_kind = merged.elements.iter().filter(is_data).map(|(name, _)| name.kind).max();
+    if untouched.take_if(|kind| Some(*kind) < best_kind).is_some() {
+        // The stored type loses, so each of its elements must be removed.
+        merged.elements.entry(Name::STRING).or_insert_with_key(&load);
+        store.for_each_member(key, &mut |name, _| {
+            merged.elements.entry(name).or_insert_with_key(&load);
+        });
+    }
+    untouched
+}
+
 /// Whether a key's `len` elements are all among these, were written after `time`, and are new to
 /// a region with this vector.
 pub(crate) fn is_created_after(
@@ -425,27 +456,10 @@ impl SlotState {
         deletions.discard(&key, &mut state, out);
         state.fill = head.fill.filter(|_| !is_cleared);
 
-        let is_data = |(name, element): &(&Name, &Element)| name.kind.is_data() && element.exists();
-        let mut touched = own.elements.iter().filter(is_data).count();
-        // An object that was replaced or removed may hold values that the other side has not seen.
         let rewritten = changed_json_values(&other, &sides.own);
-        for inner in
-            rewritten.iter().filter(|_| !is_cleared).flat_map(|name| store.descendants(&key, name))
-        {
-            touched += usize::from(!state.elements.contains_key(&inner));
-            // Rule 10 needs to know that this side's data has survived.
-            let element = own.elements.entry(inner.clone()).or_insert_with_key(load);
-            state.elements.entry(inner).or_insert_with(|| element.clone());
-        }
-        let mut untouched =
-            store.kind(&key).filter(|_| !is_cleared && touched < store.count(&key, touched + 1));
-        let best_kind = state.elements.iter().filter(is_data).map(|(name, _)| name.kind).max();
-        if untouched.take_if(|kind| Some(*kind) < best_kind).is_some() {
-            // The stored type loses, so each of its elements must be removed.
-            state.elements.entry(Name::STRING).or_insert_with_key(load);
-            store.for_each_member(&key, &mut |name, _| {
-                state.elements.entry(name).or_insert_with_key(load);
-            });
+        let mut untouched = None;
+        if !is_cleared {
+            untouched = list_affected(store, &key, &rewritten, &mut own, &mut state, load);
         }
 
         let skips_string = !state.elements.contains_key(&Name::STRING);

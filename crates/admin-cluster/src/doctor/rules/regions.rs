@@ -92,7 +92,7 @@ pub(super) fn metadata(facts: &Facts) -> Vec<RuleHit> {
     let mut hits = with_cause(
         facts,
         Level::Warning,
-        "metadata and expired keys accumulate, because the active regions do not acknowledge each other's writes",
+        "metadata accumulates, because the active regions do not acknowledge each other's writes",
         is_held,
     );
     hits.extend(with_cause(
