@@ -235,11 +235,18 @@ def test_a_lost_majority_inside_the_nodes_is_rebuilt(start_node):
     write(survivor, ["after"])
 
 
+def has_saved_topology(node):
+    """Nodes write this file in the background. It starts with a field tag and the version, in one byte while small."""
+    saved = (node.folder / f"slotward-cluster-{node.port}.bin").read_bytes()
+    return saved[1] == json.loads(node.call("SLOTWARD", "TOPOLOGY"))["version"]
+
+
 @pytest.mark.parametrize("first", [0, 1])
 def test_two_nodes_rebuild_their_embedded_sentinels(start_node, first):
     nodes = [start_node("--cluster-enabled", "yes", "--cluster-port", harness.free_port(), *DURABLE) for _ in range(2)]
     run("cluster", "create", "--masters", 2, *[node.address for node in nodes])
     write(nodes[0], KEYS)
+    eventually(lambda: all(map(has_saved_topology, nodes)), "the topology to be saved")
     for node in nodes:
         node.kill()
     for node in nodes:

@@ -2,6 +2,7 @@
 
 import json
 
+from support import small
 from support.harness import BINARY, HOST, eventually, redis_cli, run_binary
 from cluster.test_reshard import Writers
 from tools.test_up import layout, pids, up  # noqa: F401 (a fixture)
@@ -68,14 +69,14 @@ def test_a_cluster_grows_is_balanced_and_shrinks(replicated_cluster):
         assert {key: value for key, value in mine.items() if client.get(key) != value} == {}
 
 
-def test_a_target_does_not_save_all_its_data_for_every_few_slots(start):
-    cluster = start("--save", "3600 1", masters=2, replicas=0, sentinels=1)
-    target = cluster.nodes[0]
-    before = target.info("persistence")["rdb_saves"]
-    change(cluster, "reshard", "--to", target.address, "--slots", 6000)
-    assert counts(cluster)[target.port] == 8192 + 6000
-    # One for the move, and one before the command exits.
-    assert target.info("persistence")["rdb_saves"] - before <= 2
+def test_a_target_does_not_save_all_its_data_for_every_few_slots(folder):
+    with small.running(small.cluster(folder, "--save", "3600 1")) as cluster:
+        target = cluster.nodes[0]
+        slots, saves = counts(cluster)[target.port], target.info("persistence")["rdb_saves"]
+        change(cluster, "reshard", "--to", target.address, "--slots", 6000)
+        assert counts(cluster)[target.port] == slots + 6000
+        # One for each source, and one before the command exits.
+        assert 0 < target.info("persistence")["rdb_saves"] - saves <= 3
 
 
 def test_what_cannot_be_done_is_said(small_cluster):
