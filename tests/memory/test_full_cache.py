@@ -85,7 +85,13 @@ def test_a_snapshot_takes_no_room_from_the_cache(start_node, size):
 
     def fill(prefix):
         run_all(node, [("SET", f"{prefix}{n}", "x" * size) for n in range(14 * MIB // size)])
+        # Eviction may fall a few MiB behind while the snapshot's thread holds a slot.
+        eventually(is_within_limit, "eviction to catch up")
         return node.call("DBSIZE")
+
+    def is_within_limit():
+        memory = node.info("memory")
+        return memory["used_memory"] - memory["mem_not_counted_for_evict"] < memory["maxmemory"] * 1.02
 
     capacity = fill("a")
     node.call("BGSAVE")
