@@ -34,6 +34,9 @@ pub struct DataSettings {
     pub sketches: SketchDefaults,
     /// Defaults for new time series (`ts-…`).
     pub series: SeriesSettings,
+    /// Reads the Unix time in microseconds, for commands to which [`Call::now`](crate::Call::now) is
+    /// too coarse. Without it, they use that.
+    pub precise_clock: Option<fn() -> i64>,
 }
 
 /// Defaults for new filters (`bf-…`, `cf-…`).
@@ -115,6 +118,7 @@ impl Default for DataSettings {
             lazy_free: LazyFree::default(),
             sketches: SketchDefaults::default(),
             series: SeriesSettings::default(),
+            precise_clock: None,
         }
     }
 }

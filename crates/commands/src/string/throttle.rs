@@ -12,6 +12,7 @@ use crate::{Access, Arg, Arity, Call, CmdError, Command, EventClass, Flags, KeyS
 /// A loaded module may replace the command of this name.
 pub(crate) const NAME: &str = "cl.throttle";
 
+const NANOS_PER_MICRO: i128 = 1000;
 const NANOS_PER_MILLI: i128 = 1_000_000;
 const NANOS_PER_SECOND: i128 = 1_000_000_000;
 
@@ -31,7 +32,6 @@ pub(crate) const COMMANDS: &[Command] = &[Command {
     script: "> CL.THROTTLE user 15 30 60\n1) 0\n2) 16\n3) 15\n4) -1\n5) 2\n\
         > CL.THROTTLE user 15 30 60 15\n1) 0\n2) 16\n3) 0\n4) -1\n5) 32\n\
         > CL.THROTTLE user 15 30 60 2\n1) 1\n2) 16\n3) 0\n4) 4\n5) 32\n\
-        > CL.THROTTLE fast 0 1000000 1\n1) 0\n2) 1\n3) 0\n4) -1\n5) 1\n\
         > CL.THROTTLE fast 0 1000000 1\n1) 0\n2) 1\n3) 0\n4) -1\n5) 1\n\
         > CL.THROTTLE user 15 0 60\n(error) ERR Zero rates are not supported\n",
     ..string_command(NAME, Arity::AtLeast(5), WRITE_OOM.union(Flags::FAST))
@@ -75,15 +75,16 @@ impl Request {
 fn throttle(call: &mut Call<'_>) -> Result<(), CmdError> {
     let Request { limit, interval, capacity, cost } = Request::parse(call)?;
     let key = call.key(1);
-    let now = i128::from(call.now().0) * NANOS_PER_MILLI;
+    // With whole milliseconds, a client that keeps just below its rate would seem to exceed it.
+    let now = match call.settings.precise_clock {
+        Some(unix_micros) => i128::from(unix_micros()) * NANOS_PER_MICRO,
+        None => i128::from(call.now().0) * NANOS_PER_MILLI,
+    };
     let mut used = match call.db.string(&key)? {
         Some(text) => (i128::from(text.as_int().ok_or(CmdError::NotAnInteger)?) - now).max(0),
         None => 0,
     };
-    // The clock advances by milliseconds. A smaller allowance would be used up within each of them, at
-    // less than the requested rate.
-    let tolerance = if cost <= capacity { capacity.max(NANOS_PER_MILLI) } else { capacity };
-    let excess = used + cost - tolerance;
+    let excess = used + cost - capacity;
     let is_limited = excess > 0;
     if !is_limited && cost != 0 {
         used = (used + cost).max(0);

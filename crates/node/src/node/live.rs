@@ -121,6 +121,7 @@ fn to_usize(number: u64) -> usize {
 fn data_settings(settings: &Settings, memory_limit: SizeLimit) -> DataSettings {
     DataSettings {
         memory_limit,
+        precise_clock: Some(slotward_node_base::platform::clock::unix_micros),
         limits: EncodingLimits {
             hash_max_listpack_entries: to_usize(settings.hash_max_listpack_entries),
             hash_max_listpack_value: to_usize(settings.hash_max_listpack_value),
