@@ -20,7 +20,6 @@ IN_SCOPE = {
                      "CONFIG SET configuration.enum x; CONFIG SET configuration.bool x; "
                      "CONFIG SET configuration.i64 x; CONFIG SET configuration.reject_valkey_string rejectvalue",
     "ctx_flags": "MY_ROLE",
-    "data_type": "ALLOC.SET k 3; ALLOC.GET k; ALLOC.SET k 2; ALLOC.GET k; TYPE k; SET k v; ALLOC.GET k; ALLOC.GET none",
     "expire": "SET k v; EXPIRE.CMD k 1000; PERSIST k; EXPIRE.CMD k 1000; EXPIRE.CMD k -1; TTL k; EXPIRE.CMD none 1",
     "hello": "HELLO.MUL 3 4; HELLO.MUL x; HELLO.MUL",
     "info": "INFOEX replication role; INFOEX server none",
@@ -39,8 +38,9 @@ IN_SCOPE = {
     "string": "STRING.SET k hello; STRING.GET k; STRING.SET k hi; GET k; STRING.GET none; SADD s a; STRING.SET s v",
     "subcmd": "CMD1; CMD1 s1; CMD1 s1 s1; CMD1 help; CMD1 none",
     "test_helper": "TEST_HELPER.NAME; TEST_HELPER.ERR oops; INFO test_helper",
+    "timer": "TIMER.INFO 1; TIMER.STOP 1; TIMER.CREATE x",
 }
-OUT_OF_SCOPE = {"block": ("BLOCK", "BlockClient"), "timer": ("TIMER.CREATE 1 x", "CreateTimer")}
+OUT_OF_SCOPE = ["block", "data_type"]
 THROTTLE = ["u 15 30 6000", "u 15 30 6000 14", "u 15 30 6000 2", "u 15 30 6000 0", "u 15 30 6000 17", "u 15 30 6000 -3",
             "v 0 1 1000", "v 0 1 1000"]
 MANIFEST = """[workspace]
@@ -66,7 +66,7 @@ def build():
     folder = BUILT / "public"
     shutil.copytree(source_of("valkey-module") / "examples", folder / "sdk", dirs_exist_ok=True)
     targets = [f'[[example]]\nname = "{name}"\npath = "sdk/{name}.rs"\ncrate-type = ["cdylib"]\n'
-               for name in IN_SCOPE | OUT_OF_SCOPE]
+               for name in [*IN_SCOPE, *OUT_OF_SCOPE]]
     (folder / "Cargo.toml").write_text(MANIFEST + "".join(targets))
     cargo(folder, "fetch")
     cargo(folder, "build", "--examples")
@@ -91,11 +91,10 @@ def test_an_example_replies_as_in_redis(folder, name, protocol):
     assert list(map(repr, ours)) == list(map(repr, theirs)) and "unknown command" not in repr(ours)
 
 
-@pytest.mark.parametrize("name", OUT_OF_SCOPE)
-def test_other_examples_fail_by_name(folder, name):
-    command, function = OUT_OF_SCOPE[name]
-    ours, _ = clients(folder, f"examples/lib{name}.so")
-    assert f"RedisModule_{function}".encode() in ours.call(*command.split())
+def test_other_examples_fail_without_harm(folder):
+    ours, _ = clients(folder, "examples/libblock.so")
+    assert all(b"'block' panicked" in reply for reply in ours.pipeline([("BLOCK",)] * 3))
+    assert b"no rdb_save" in ours.call("MODULE", "LOAD", str(BUILT / "debug/examples/libdata_type.so"))
 
 
 def test_redis_cell_replies_as_in_redis_and_as_the_built_in_command(folder, start_node):

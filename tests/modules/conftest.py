@@ -9,8 +9,8 @@ from support.modules import probe
 
 @pytest.fixture
 def start(start_node, production_workers):
-    """Starts nodes that have loaded the probe module."""
-    return lambda *options: start_node("--loadmodule", probe(), *DEBUG, *options)
+    """Starts nodes that have loaded the probe module, built with these compiler flags."""
+    return lambda *options, flags=(): start_node("--loadmodule", probe(*flags), *DEBUG, *options)
 
 
 @pytest.fixture

@@ -10,14 +10,14 @@ import pytest
 from support import harness
 from support.command_table import Client
 from support.harness import eventually
-from support.modules import EXAMPLES, ROOT, c_module, probe, rust_example
+from support.modules import EXAMPLES, ROOT, THREADED, c_module, probe, rust_example
 from support.resp import Error
 
 LIKE_REDIS = """
 P.APPEND blob abc; P.APPEND blob de ttl; P.GET blob; P.GET none; TYPE blob; OBJECT ENCODING blob; GET blob
 P.APPEND blob; COPY blob copy; P.APPEND copy f; P.GET blob; P.APPEND copy g rename moved; P.GET moved
 SCAN 0 MATCH m* TYPE probeblob COUNT 99999
-P.APPEND tmp a unsaved; COPY tmp other; DEL tmp; P.INCR a b a; MGET a b; P.APPEND a x; PERSIST blob
+P.APPEND tmp a digested; COPY tmp other; DEL tmp; P.INCR a b a; MGET a b; P.APPEND a x; PERSIST blob
 P.FILL s 3; GET s; P.FILL s 5; P.FILL s 2; GET s; P.FILL blob 1; P.FILL s 9999999999
 P.HSET h 0 f 1; P.HSET h 0 f 2; P.HSET h 1 f 3; P.HSET h 2 g 4; P.HSET h 16 g 5; P.HSET h 0 g; P.HSET a 0 f 1
 P.CALL v HGETALL h; P.CALL 3v HGETALL h; P.CALL 0v GET none; P.CALL v INCR h; P.CALL v NONE; P.CALL v GET; P.CALL x GET
@@ -28,6 +28,8 @@ WATCH blob; P.APPEND blob x; MULTI; EXEC
 CONFIG SET probe.limit 1kb; CONFIG GET probe.*; CONFIG SET probe.limit 13
 CONFIG SET probe.limit 5000; CONFIG SET probe.limit x
 CONFIG GET probe.limit; P.COUNT; INFO probe; INFO probe_state; ACL CAT probing
+CONFIG SET hurry yes; CONFIG GET go-fast; CONFIG GET hurry; CONFIG GET probe.go-fast
+ARSET array 5 x y; P.TYPE array; P.TYPE h; P.TYPE blob; P.TYPE none; P.TEXT s; P.TEXT s SETRANGE s 0 z
 """
 
 
@@ -35,9 +37,9 @@ def is_error(reply, text):
     return isinstance(reply, Error) and text.encode() in reply
 
 
-@pytest.mark.parametrize("protocol", [2, 3])
-def test_replies_are_those_of_redis(start, start_reference, protocol):
-    ours, theirs = Client(start()), Client(start_reference("--loadmodule", probe()))
+@pytest.mark.parametrize(("protocol", "flags"), [(2, ()), (3, THREADED)])
+def test_replies_are_those_of_redis(start, start_reference, protocol, flags):
+    ours, theirs = Client(start(flags=flags)), Client(start_reference("--loadmodule", probe()))
     ours.call("HELLO", protocol)
     theirs.call("HELLO", protocol)
     lines = re.split("[;\n]", LIKE_REDIS.strip())
@@ -99,8 +101,9 @@ def test_a_cluster_routes_declared_keys_and_confines_others(start):
     assert harness.redis_cli("-p", proxy_port, "P.INCR", "{a}2").strip() == "2"
 
 
-def test_a_misbehaving_command_fails_alone(start):
-    client = Client(start())
+@pytest.mark.parametrize("flags", [(), ("-O2",), ("-O2", "-fvisibility=hidden")])
+def test_a_misbehaving_command_fails_alone(start, flags):
+    client = Client(start(flags=flags))
     for command, error in [("P.MISBEHAVE unsupported", "'probe' called RedisModule_GetMyClusterID"),
                            ("P.MISBEHAVE mute", "no complete reply"), ("P.MISBEHAVE allocate", "cannot allocate"),
                            ("P.CALL v SUBSCRIBE c", "'subscribe'"),
@@ -109,8 +112,9 @@ def test_a_misbehaving_command_fails_alone(start):
     assert client.pipeline([("P.MISBEHAVE", "twice"), ("P.COUNT",)]) == [1, 1]
 
 
-def test_the_crash_log_names_the_module(start):
-    node = start()
+@pytest.mark.parametrize("flags", [(), THREADED])
+def test_the_crash_log_names_the_module(start, flags):
+    node = start(flags=flags)
     Client(node).send_all([("P.MISBEHAVE", "crash")])
     eventually(lambda: not node.alive(), "the crash")
     assert "SIGSEGV while running the module 'probe'" in node.log
@@ -132,8 +136,9 @@ def test_a_slow_command_delays_only_its_module(start, folder):
     assert node.info("probe")["probe_values"] == 0
 
 
-def test_undeclared_keys_are_updated_atomically(start):
-    node = start()
+@pytest.mark.parametrize("flags", [(), THREADED])
+def test_undeclared_keys_are_updated_atomically(start, flags):
+    node = start(flags=flags)
     keys = [f"k{number}" for number in range(4)]
     slow = "for _, k in ipairs(KEYS) do redis.call('INCR', k) end for i = 1, 30000 do end"
 

@@ -6,7 +6,7 @@ from modules.test_module_commands import is_error
 from support import harness
 from support.command_table import Client
 from support.harness import eventually
-from support.modules import probe
+from support.modules import THREADED, probe
 
 ENABLED = ("--enable-module-command", "yes")
 
@@ -34,7 +34,9 @@ def test_a_module_is_loaded_and_unloaded(start_node):
 
 def test_a_failed_load_names_its_cause(start_node):
     client = Client(start_node(*ENABLED))
-    for words, cause in [((probe(), "ARGS", "timer"), "RedisModule_CreateTimer"), (("/none.so",), "No such file"),
+    for words, cause in [((probe(), "ARGS", "events"), "RedisModule_SubscribeToKeyspaceEvents"),
+                         ((probe(*THREADED), "ARGS", "events"), "RedisModule_SubscribeToKeyspaceEvents"),
+                         ((probe(), "ARGS", "unsaved"), "probe-tmp no rdb_save"), (("/none.so",), "No such file"),
                          ((probe(), "ARGS", "named", "get"), "'get' already exists"), (("libm.so.6",), "OnLoad"),
                          ((probe(), "CONFIG", "probe.limit", 5000), "between 0 and 4096"), ((__file__,), "execute"),
                          ((probe(), "CONFIG", "probe.none", 1), "probe.none"), (("/lib/rejson.so",), "built in")]:
@@ -51,12 +53,13 @@ def test_a_module_replaces_the_built_in_throttle(start_node):
 
 
 def test_a_node_starts_without_a_module_unless_it_is_required(start_node, folder):
-    node = start_node("--loadmodule", probe(), "timer", "--probe.limit", 1)
-    assert "RedisModule_CreateTimer" in node.log
+    node = start_node("--loadmodule", probe(), "events", "--probe.limit", 1)
+    assert "RedisModule_SubscribeToKeyspaceEvents" in node.log
     assert is_error(Client(node).call("MODULE", "LOAD", probe()), "not allowed")
     start_node("--loadmodule", "/opt/redisearch.so", "--loadmodule-required", "yes")
     for options, cause in [(("--loadmodule", "/none.so", "--loadmodule-required", "yes"), "/none.so"),
-                           (("--loadmodule", probe(), "--probe.typo", 1), "probe.typo")]:
+                           (("--loadmodule", probe(), "--probe.typo", 1), "probe.typo"),
+                           (("--requirpass", "x", "--loadmodule", "/opt/redisearch.so"), "'requirepass'?")]:
         status, out, error = harness.run_binary("server", "--port", harness.free_port(), "--dir", folder, *options)
         assert status != 0 and cause in out + error
 
@@ -77,6 +80,20 @@ def test_config_rewrite_keeps_modules_and_their_settings(folder):
     client.check("MODULE", "UNLOAD", "probe")
     client.check("CONFIG", "REWRITE")
     assert "probe" not in path.read_text()
+
+
+def test_a_setting_without_a_prefix_is_read_and_rewritten(folder):
+    path = pathlib.Path(folder) / "node.conf"
+    path.write_text(f"hurry yes\nloadmodule {probe()} plain\nenable-module-command yes\n")
+    node = harness.node(folder)
+    node.command.insert(2, str(path))
+    client = Client(node.start())
+    assert client.call("CONFIG", "GET", "go-*") == [b"go-fast", b"yes"]
+    client.check("CONFIG", "REWRITE")
+    assert "go-fast yes" in path.read_text() and "hurry" not in path.read_text()
+    client.check("MODULE", "UNLOAD", "probe")
+    client.check("CONFIG", "REWRITE")
+    assert "go-fast" not in path.read_text()
 
 
 def test_a_node_that_loads_a_module_late_applies_the_clusters_rules(start, start_node):

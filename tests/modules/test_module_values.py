@@ -12,7 +12,7 @@ from replication.test_replication import follow, same_data
 from support import harness, shards
 from support.command_table import DEBUG, Client
 from support.harness import HOST, eventually
-from support.modules import probe
+from support.modules import THREADED, probe
 from support.regions import two_regions
 from support.values import SLOT, TAG
 
@@ -73,7 +73,7 @@ def test_replicas_receive_exact_effects(start):
     client.check("P.FILL", "s", 100_000)
     assert master.info("replication")["master_repl_offset"] < offset + 1000
     same_data(master, replica)
-    assert replica.info("probe") == master.info("probe")
+    eventually(lambda: replica.info("probe") == master.info("probe"), "the replaced values to be freed")
     assert master.info("stats")["sync_full"] == 1
     for command in ("P.APPEND", "k", "v"), ("P.CALL", "v", "SET", "k", "v"):
         assert is_error(Client(replica).call(*command), "READONLY")
@@ -166,17 +166,9 @@ def test_a_node_keeps_values_without_their_module(start, start_node):
     assert is_error(Client(bare).call("MODULE", "LOAD", probe()), "needs a restart")
 
 
-def test_a_type_that_cannot_be_saved_is_refused_by_name(start):
-    node = start()
-    client = Client(node)
-    client.check("P.APPEND", "k", "v", "unsaved")
-    assert is_error(client.call("DUMP", "k"), "probe-tmp")
-    assert is_error(client.call("SAVE"), "ERR") and "probe-tmp" in node.log
-
-
 def test_a_type_can_define_its_digest(start):
     client = Client(start())
-    client.pipeline([("P.APPEND", key, value, "unsaved") for key, value in zip("abc", "xxy")])
+    client.pipeline([("P.APPEND", key, value, "digested") for key, value in zip("abc", "xxy")])
     first, equal, other = map(bytes, client.call("DEBUG", "DIGEST-VALUE", "a", "b", "c"))
     assert first == equal != other
 
@@ -204,9 +196,10 @@ def test_a_snapshot_has_the_values_of_its_start(start):
     assert Client(node.start()).call("DEBUG", "DIGEST") == digest
 
 
-@pytest.mark.parametrize("is_cluster", ["no", "yes"])
-def test_commands_run_beside_snapshots_and_eviction(start, is_cluster):
-    node = start("--cluster-enabled", is_cluster, "--maxmemory-policy", "allkeys-lru", "--appendonly", "yes")
+@pytest.mark.parametrize(("is_cluster", "flags"), [("no", ()), ("yes", ()), ("yes", THREADED)])
+def test_commands_run_beside_snapshots_and_eviction(start, is_cluster, flags):
+    node = start("--cluster-enabled", is_cluster, "--maxmemory-policy", "allkeys-lru", "--appendonly", "yes",
+                 flags=flags)
     if is_cluster == "yes":
         node.call("CLUSTER", "ADDSLOTSRANGE", 0, 16383)
     eventually(lambda: node.call("P.APPEND", "first", "v"), "writes")

@@ -4,11 +4,14 @@ import functools
 import json
 import os
 import pathlib
+import re
 import subprocess
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 EXAMPLES = ROOT / "examples/modules"
 BUILT = ROOT / "target/modules"
+# Flags with which the probe module needs a thread of its own.
+THREADED = ("-DTHREADED",)
 
 
 def cargo(folder, *arguments):
@@ -25,17 +28,32 @@ def source_of(crate, folder=EXAMPLES / "rust"):
 
 
 @functools.cache
-def c_module(source):
+def c_module(source, *flags):
     """Test processes build side by side, so the library is replaced by renaming."""
     BUILT.mkdir(parents=True, exist_ok=True)
-    draft = BUILT / f"{source.stem}.{os.getpid()}"
+    name = source.stem + "".join(flags)
+    draft = BUILT / f"{name}.{os.getpid()}"
     include = source_of("valkey-module") / "src/include"
-    subprocess.run(["cc", "-shared", "-fPIC", "-Wall", "-Werror", "-isystem", include, "-o", draft, source], check=True)
-    return str(draft.replace(BUILT / f"{source.stem}.so"))
+    subprocess.run(["cc", "-shared", "-fPIC", "-Wall", "-Werror", *flags, "-isystem", include, "-o", draft, source],
+                   check=True)
+    return str(draft.replace(BUILT / f"{name}.so"))
 
 
-def probe():
-    return c_module(ROOT / "tests/support/probe_module.c")
+def probe(*flags):
+    return c_module(ROOT / "tests/support/probe_module.c", *flags)
+
+
+def containers():
+    return c_module(ROOT / "tests/support/containers_module.c")
+
+
+def indexed(padding):
+    return c_module(ROOT / "tests/support/indexed_module.c", f"-DPADDING={padding}")
+
+
+def header_functions():
+    header = source_of("valkey-module") / "src/include/redismodule.h"
+    return re.findall(r"REDISMODULE_GET_API\((\w+)\);", header.read_text())
 
 
 def rust_example():

@@ -1,4 +1,5 @@
-/* A module that uses the API widely, and misuses it on request. With the argument "plain" it has no data types. */
+/* A module that uses the API widely, and misuses it on request. With the argument "plain" it has no data types.
+ * With THREADED, it keeps state per thread and has a lock, and so must always be called on the same thread. */
 
 #include <errno.h>
 #include <pthread.h>
@@ -10,6 +11,7 @@
 
 #define RM(name) RedisModule_##name
 #define READ_WRITE (REDISMODULE_READ | REDISMODULE_WRITE)
+#define UNPREFIXED (1 << 9)
 #define COMMAND(name) static int name(RedisModuleCtx *ctx, String **argv, int argc)
 
 typedef RedisModuleString String;
@@ -19,19 +21,35 @@ static void (*RM(SaveLongDouble))(RedisModuleIO *, long double);
 static long double (*RM(LoadLongDouble))(RedisModuleIO *);
 static int (*RM(ReplyWithLongDouble))(RedisModuleCtx *, long double);
 
-static RedisModuleType *blob_type, *unsaved_type;
+static RedisModuleType *blob_type, *digested_type;
 static long long live_values, calls, limit;
 
 /* Aborts if two threads are in the module at once. */
 static volatile int depth;
-static volatile pthread_t owner;
+static int *volatile owner;
+
+#ifdef THREADED
+static _Thread_local int is_main_thread;
+static pthread_mutex_t mutex = PTHREAD_MUTEX_INITIALIZER;
+
+__attribute__((constructor)) static void mark_thread(void) { is_main_thread = 1; }
+#define LOCK() pthread_mutex_lock(&mutex)
+#define UNLOCK() pthread_mutex_unlock(&mutex)
+#else
+static const int is_main_thread = 1;
+#define LOCK()
+#define UNLOCK()
+#endif
 
 static void enter(void) {
-    if (depth++ > 0 && !pthread_equal(owner, pthread_self())) abort();
-    owner = pthread_self();
+    if (!is_main_thread || (depth++ > 0 && owner != &errno)) abort();
+    owner = &errno;
 }
 
-static const char *text(String *string) { return RM(StringPtrLen)(string, NULL); }
+static const char *text(String *string) {
+    if (!is_main_thread) abort();
+    return RM(StringPtrLen)(string, NULL);
+}
 
 static long long number(String *string) { return atoll(text(string)); }
 
@@ -46,6 +64,7 @@ static void blob_save(RedisModuleIO *io, void *value) {
 }
 
 static void *blob_load(RedisModuleIO *io, int version) {
+    if (!is_main_thread) abort();
     if (version != 3 || RM(LoadSigned)(io) != -1 || RM(LoadFloat)(io) != 1.5 || RM(LoadDouble)(io) != 0.1 ||
         RM(LoadLongDouble)(io) != 0.1L)
         return NULL;
@@ -71,12 +90,12 @@ static void *blob_copy(String *from, String *to, const void *value) {
     return RM(CreateStringFromString)(NULL, value);
 }
 
-/* P.APPEND key text [clock | silent | ttl | unsaved | read | unless key | call command… | rename destination] */
+/* P.APPEND key text [clock | silent | ttl | digested | read | unless key | call command… | rename destination] */
 COMMAND(append) {
     RM(AutoMemory)(ctx);
     if (argc < 3) return RM(WrongArity)(ctx);
     const char *option = argc > 3 ? text(argv[3]) : "";
-    RedisModuleType *type = strcmp(option, "unsaved") == 0 ? unsaved_type : blob_type;
+    RedisModuleType *type = strcmp(option, "digested") == 0 ? digested_type : blob_type;
     RedisModuleKey *key = RM(OpenKey)(ctx, argv[1], strcmp(option, "read") == 0 ? REDISMODULE_READ : READ_WRITE);
     if (strcmp(option, "unless") == 0 && RM(KeyExists)(ctx, argv[4])) return RM(ReplyWithNull)(ctx);
     if (RM(KeyType)(key) != REDISMODULE_KEYTYPE_EMPTY && RM(ModuleTypeGetType)(key) != type)
@@ -141,6 +160,52 @@ COMMAND(fill) {
     }
     RM(CloseKey)(key);
     return RM(ReplyWithLongLong)(ctx, status);
+}
+
+/* P.TEXT key [command argument…]: the length of the key's string as C sees it, also after a command has run. */
+COMMAND(text_length) {
+    RM(AutoMemory)(ctx);
+    size_t len;
+    RedisModuleKey *key = RM(OpenKey)(ctx, argv[1], REDISMODULE_READ);
+    const char *first = RM(StringDMA)(key, &len, REDISMODULE_READ);
+    if (argc > 2) RM(Call)(ctx, text(argv[2]), "v", argv + 3, (size_t)argc - 3);
+    const char *second = RM(StringDMA)(key, &len, REDISMODULE_READ);
+    RM(ReplyWithArray)(ctx, 3);
+    RM(ReplyWithLongLong)(ctx, strlen(first));
+    RM(ReplyWithLongLong)(ctx, strlen(second));
+    return RM(ReplyWithStringBuffer)(ctx, first, 1);
+}
+
+COMMAND(key_type) {
+    RM(AutoMemory)(ctx);
+    RedisModuleKey *key = RM(OpenKey)(ctx, argv[1], REDISMODULE_READ);
+    RM(ReplyWithArray)(ctx, 2);
+    RM(ReplyWithLongLong)(ctx, RM(KeyType)(key));
+    return RM(ReplyWithLongLong)(ctx, RM(ValueLength)(key));
+}
+
+/* P.HAS function: whether the server offers it. */
+COMMAND(has_function) {
+    void *function = NULL;
+    int status = RM(GetApi)(text(argv[1]), &function);
+    return RM(ReplyWithLongLong)(ctx, (status == REDISMODULE_OK) + (function != NULL));
+}
+
+/* P.LOCKED how key: does something that may be refused, while it holds its lock. */
+COMMAND(locked) {
+    RM(AutoMemory)(ctx);
+    const char *how = text(argv[1]);
+    RedisModuleStreamID id;
+    LOCK();
+    RedisModuleKey *key = RM(OpenKey)(ctx, argv[2], READ_WRITE);
+    if (strcmp(how, "missing") == 0) RM(PublishMessage)(ctx, argv[1], argv[1]);
+    if (strcmp(how, "loop") == 0)
+        while (RM(StreamIteratorNextID)(key, &id, NULL) == REDISMODULE_OK) continue;
+    if (strcmp(how, "event") == 0) RM(SubscribeToServerEvent)(ctx, RedisModuleEvent_FlushDB, NULL);
+    if (strcmp(how, "dereference") == 0) RM(ReplyWithLongLong)(ctx, strlen(RM(GetMyClusterID)()));
+    if (RM(ModuleTypeGetType)(key)) RM(StringAppendBuffer)(NULL, RM(ModuleTypeGetValue)(key), "!", 1);
+    UNLOCK();
+    return RM(ReplyWithLongLong)(ctx, 1);
 }
 
 /* P.HSET key flags field [value] */
@@ -223,6 +288,15 @@ static int apply_limit(RedisModuleCtx *ctx, void *data, String **error) {
     return REDISMODULE_ERR;
 }
 
+static int is_fast;
+
+static int get_fast(const char *name, void *data) { return is_fast; }
+
+static int set_fast(const char *name, int value, void *data, String **error) {
+    is_fast = value;
+    return strcmp(name, "go-fast") == 0 ? REDISMODULE_OK : REDISMODULE_ERR;
+}
+
 static void info(RedisModuleInfoCtx *ctx, int for_crash) {
     RM(InfoAddSection)(ctx, "state");
     RM(InfoAddFieldLongLong)(ctx, "values", live_values);
@@ -231,27 +305,31 @@ static void info(RedisModuleInfoCtx *ctx, int for_crash) {
     RM(InfoAddFieldCString)(ctx, "name", "probe");
 }
 
-int RedisModule_OnLoad(RedisModuleCtx *ctx, String **argv, int argc) {
+__attribute__((visibility("default"))) int RedisModule_OnLoad(RedisModuleCtx *ctx, String **argv, int argc) {
     if (RM(Init)(ctx, "probe", 7, REDISMODULE_APIVER_1) != REDISMODULE_OK) return REDISMODULE_ERR;
     REDISMODULE_GET_API(SaveLongDouble);
     REDISMODULE_GET_API(LoadLongDouble);
     REDISMODULE_GET_API(ReplyWithLongDouble);
     const char *variant = argc > 0 ? text(argv[0]) : "";
-    if (strcmp(variant, "timer") == 0) RM(CreateTimer)(ctx, 1, NULL, NULL);
+    if (strcmp(variant, "events") == 0) RM(SubscribeToKeyspaceEvents)(ctx, REDISMODULE_NOTIFY_ALL, NULL);
+    if (strcmp(variant, "unsaved") == 0) RM(CreateDataType)(ctx, "probe-tmp", 0, &(RedisModuleTypeMethods){.version = 1});
     if (strcmp(variant, "named") == 0) return RM(CreateCommand)(ctx, text(argv[1]), count, "", 0, 0, 0);
     if (strcmp(variant, "plain") != 0) {
-        RedisModuleTypeMethods methods = {.version = 3, .free = blob_free};
+        RedisModuleTypeMethods methods = {.version = 3, .rdb_load = blob_load, .rdb_save = blob_save, .free = blob_free};
         methods.digest = blob_digest;
-        unsaved_type = RM(CreateDataType)(ctx, "probe-tmp", 0, &methods);
+        digested_type = RM(CreateDataType)(ctx, "probe-dig", 3, &methods);
         methods.digest = NULL;
-        methods.rdb_load = blob_load;
-        methods.rdb_save = blob_save;
         methods.copy = blob_copy;
         blob_type = RM(CreateDataType)(ctx, "probeblob", 3, &methods);
     }
     RM(CreateCommand)(ctx, "p.append", append, "write deny-oom", 1, 1, 1);
     RM(CreateCommand)(ctx, "p.keyless", append, "write", 0, 0, 0);
     RM(CreateCommand)(ctx, "p.get", get, "readonly fast", 1, 1, 1);
+    RM(CreateCommand)(ctx, "p.unflagged", get, "fast", 1, 1, 1);
+    RM(CreateCommand)(ctx, "p.text", text_length, "", 1, 1, 1);
+    RM(CreateCommand)(ctx, "p.type", key_type, "readonly", 1, 1, 1);
+    RM(CreateCommand)(ctx, "p.has", has_function, "readonly", 0, 0, 0);
+    RM(CreateCommand)(ctx, "p.locked", locked, "write", 0, 0, 0);
     RM(CreateCommand)(ctx, "p.incr", increment, "write", 1, 1, 1);
     RM(CreateCommand)(ctx, "p.fill", fill, "write", 1, 1, 1);
     RM(CreateCommand)(ctx, "p.hset", hash_set, "write", 1, 1, 1);
@@ -265,5 +343,6 @@ int RedisModule_OnLoad(RedisModuleCtx *ctx, String **argv, int argc) {
     RM(SetCommandACLCategories)(RM(GetCommand)(ctx, "p.incr"), "probing");
     RM(RegisterInfoFunc)(ctx, info);
     RM(RegisterNumericConfig)(ctx, "limit", 5, REDISMODULE_CONFIG_MEMORY, 0, 4096, get_limit, set_limit, apply_limit, NULL);
+    RM(RegisterBoolConfig)(ctx, "go-fast|hurry", 0, UNPREFIXED, get_fast, set_fast, NULL, NULL);
     return RM(LoadConfigs)(ctx);
 }

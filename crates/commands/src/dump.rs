@@ -148,6 +148,11 @@ fn restore(call: &mut Call<'_>) -> Result<(), CmdError> {
         string_bytes_max: call.settings.stored_bytes_max() as u64,
         decompressed_bytes_max: call.settings.memory_limit.bytes as u64,
     };
+    // This is how a module's write reaches a replica. If the old value were freed after the new one is
+    // loaded, a module that keeps an index of its keys would take the key out of it.
+    if call.db.policy() == ExpiryPolicy::Ignore && call.db.module_value(&key).is_some() {
+        call.db.remove(&key);
+    }
     let value = slotward_rdb::restore(call.arg(3), &call.settings.limits, read_limits);
     let value = value.map_err(|error| match error {
         RdbError::BadVersion(_) | RdbError::BadChecksum => {

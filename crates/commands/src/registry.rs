@@ -276,6 +276,24 @@ impl Registry {
         }
     }
 
+    /// Like [`Registry::find`], for a command from a log. Redis 8 logs `FT.…` as `_FT.…`.
+    #[inline]
+    pub fn find_logged(&self, argv: Args<'_>) -> CommandLookup {
+        match self.find(argv) {
+            CommandLookup::Unknown => self.find_internal(argv),
+            found => found,
+        }
+    }
+
+    #[cold]
+    fn find_internal(&self, argv: Args<'_>) -> CommandLookup {
+        let is_search =
+            |name: &&[u8]| name.get(..3).is_some_and(|it| it.eq_ignore_ascii_case(b"ft."));
+        let name = argv.get(0).and_then(|name| name.strip_prefix(b"_")).filter(is_search);
+        name.and_then(|name| self.find_top_level(name))
+            .map_or(CommandLookup::Unknown, CommandLookup::Command)
+    }
+
     #[inline]
     fn find_top_level(&self, name: &[u8]) -> Option<CommandId> {
         let folded = FoldedName::new(name);

@@ -65,25 +65,16 @@ impl std::error::Error for LoadError {}
 /// error gives the location.
 pub fn load(base: Config, sources: Sources<'_>) -> Result<Config, LoadError> {
     let mut loader = Loader { config: base, seen: BTreeSet::new(), read: sources.read };
-    let from_environment = |name: &str| {
-        let found = sources.environment.iter().find(|(key, _)| key == name);
-        found.map(|(_, value)| value.as_str())
-    };
-    if let Some(path) = sources.file.or_else(|| from_environment(CONFIG_FILE)) {
-        loader.load_file(path, 0, "Opening the configuration file")?;
-    }
-    if let Some(bytes) = sources.stdin {
-        let location = "the standard input";
-        let text = normalize_text(bytes).map_err(|error| LoadError {
-            location: format!("Reading {location}"),
-            line: String::new(),
-            cause: error.to_string(),
-        })?;
-        loader.text(location, &text, 0)?;
-    }
-    loader.load_environment(sources.environment)?;
-    loader.load_command_line(sources.directives)?;
+    let outcome =
+        loader.load_sources(sources.file, sources.stdin, sources.environment, sources.directives);
     let config = loader.config;
+    // A module may have settings without a prefix, and its `loadmodule` may come after them.
+    if let Some((_, error)) = config.unknown_options.first()
+        && config.settings().loadmodule.0.is_empty()
+    {
+        return Err(error.clone());
+    }
+    outcome?;
     config.settings().check().map_err(|(name, cause)| LoadError {
         location: "Checking the settings against each other".to_owned(),
         line: offending_line(&config, name),
@@ -122,6 +113,30 @@ struct Loader<'a> {
 }
 
 impl Loader<'_> {
+    fn load_sources(
+        &mut self,
+        file: Option<&str>,
+        stdin: Option<&[u8]>,
+        environment: &[(String, String)],
+        directives: &[Vec<String>],
+    ) -> Result<(), LoadError> {
+        let named_file = environment.iter().find(|(key, _)| key == CONFIG_FILE);
+        if let Some(path) = file.or(named_file.map(|(_, path)| path.as_str())) {
+            self.load_file(path, 0, "Opening the configuration file")?;
+        }
+        if let Some(bytes) = stdin {
+            let location = "the standard input";
+            let text = normalize_text(bytes).map_err(|error| LoadError {
+                location: format!("Reading {location}"),
+                line: String::new(),
+                cause: error.to_string(),
+            })?;
+            self.text(location, &text, 0)?;
+        }
+        self.load_environment(environment)?;
+        self.load_command_line(directives)
+    }
+
     fn load_file(&mut self, path: &str, depth: usize, location: &str) -> Result<(), LoadError> {
         let fail = |cause: String| LoadError {
             location: location.to_owned(),
@@ -302,7 +317,15 @@ impl Loader<'_> {
             self.config.set_module_setting(name, Some(values.join(" ")));
             return Ok(());
         }
-        let Some(row) = find(name) else { return Err(fail(unknown_option_message(name))) };
+        let Some(row) = find(name) else {
+            let error = fail(unknown_option_message(name));
+            if values.is_empty() {
+                return Err(error);
+            }
+            self.config.unknown_options.push((name.clone(), error));
+            self.config.set_module_setting(name, Some(values.join(" ")));
+            return Ok(());
+        };
         let first = self.seen.insert(row.name);
         // Several arguments may be quoted as one: `--save "60 1"`.
         let split = match values {

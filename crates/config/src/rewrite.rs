@@ -37,9 +37,10 @@ pub fn rewrite_all(text: &str, config: &Config) -> String {
 
 /// Moves the settings of modules to the end, where they override those of included files.
 fn rewrite_module_settings(text: &str, config: &Config) -> String {
-    let others = text
-        .lines()
-        .filter(|line| !line.split_whitespace().next().is_some_and(crate::load::is_module_setting));
+    let is_setting =
+        |name: &str| crate::load::is_module_setting(name) || config.knows_module_setting(name);
+    let others =
+        text.lines().filter(|line| !line.split_whitespace().next().is_some_and(is_setting));
     let mut out: String = others.flat_map(|line| [line, "\n"]).collect();
     for (name, value) in config.module_settings() {
         ensure_signature(&mut out);

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use slotward_types::glob_match_nocase;
 
 use crate::field::BadValue;
+use crate::load::LoadError;
 use crate::row::{Effect, Kind, Mutability, Setting};
 use crate::sentinel::SentinelLines;
 use crate::shared::{self, SharedSettings};
@@ -44,8 +45,12 @@ pub struct Config {
     external: BTreeMap<&'static str, Vec<String>>,
     /// Cluster-wide values that this node ignores, because its external secret is newer.
     superseded: BTreeMap<&'static str, String>,
-    /// Values for the settings of modules, by lowercase `module.name`.
+    /// Values for the settings of modules, by lowercase name.
     module_settings: BTreeMap<String, String>,
+    /// The names that `module_settings` has or has had.
+    module_setting_names: BTreeSet<String>,
+    /// The options that only a module could know, with the error for the case that none does.
+    pub(crate) unknown_options: Vec<(String, LoadError)>,
     /// Warnings to log at startup.
     warnings: Vec<String>,
     /// Cached contents of each included path or pattern.
@@ -77,6 +82,8 @@ impl Config {
             external: BTreeMap::new(),
             superseded: BTreeMap::new(),
             module_settings: BTreeMap::new(),
+            module_setting_names: BTreeSet::new(),
+            unknown_options: Vec::new(),
             warnings: Vec::new(),
             includes: Arc::default(),
         }
@@ -290,10 +297,23 @@ impl Config {
     /// Sets or removes one of [`Config::module_settings`].
     pub fn set_module_setting(&mut self, name: &str, value: Option<String>) {
         let name = name.to_ascii_lowercase();
+        self.module_setting_names.insert(name.clone());
         match value {
             Some(value) => self.module_settings.insert(name, value),
             None => self.module_settings.remove(&name),
         };
+    }
+
+    /// Whether this is or was the name of one of [`Config::module_settings`].
+    pub(crate) fn knows_module_setting(&self, name: &str) -> bool {
+        self.module_setting_names.contains(&name.to_ascii_lowercase())
+    }
+
+    /// The error to report for one of [`Config::module_settings`] without a module's prefix, if no
+    /// module has registered it.
+    pub fn unknown_option_error(&self, name: &str) -> Option<&LoadError> {
+        let found = self.unknown_options.iter().find(|(known, _)| known.eq_ignore_ascii_case(name));
+        found.map(|(_, error)| error)
     }
 
     /// Replaces the `sentinel` directives with the current ones.

@@ -3,7 +3,7 @@
 use std::ffi::c_int;
 use std::sync::atomic::AtomicBool;
 
-use slotward_commands::{Access, Command, KeySpec};
+use slotward_commands::{Access, Command, Flags, KeySpec};
 use slotward_resp::{Args, Protocol};
 
 use crate::api::reply::ReplyBuilder;
@@ -13,6 +13,7 @@ use crate::fiber::{Fiber, with_state};
 use crate::host::Host;
 use crate::library::loaded;
 use crate::module::Module;
+use crate::timer::Timer;
 
 pub(crate) type CommandCallback = extern "C" fn(Context, *mut StringRef, c_int) -> c_int;
 
@@ -38,7 +39,24 @@ pub struct ModuleCommand {
     pub is_refused_in_cluster: bool,
     /// Whether it has ever asked to be replicated.
     pub has_replicated: AtomicBool,
+    /// It stands for the module's timers, and is in no command table.
+    pub is_timer: bool,
     callback: Option<CommandCallback>,
+}
+
+impl ModuleCommand {
+    /// A timer runs like a command without keys that may turn out to write.
+    pub(crate) fn for_timers(module: &'static Module) -> ModuleCommand {
+        ModuleCommand {
+            module,
+            full_name: format!("{}.timer", module.name()),
+            row: Command { flags: Flags::MODULE.union(Flags::MAY_REPLICATE), ..Command::BLANK },
+            is_refused_in_cluster: false,
+            has_replicated: AtomicBool::new(false),
+            is_timer: true,
+            callback: None,
+        }
+    }
 }
 
 /// Completes the rows of a module's commands.
@@ -60,6 +78,7 @@ pub(crate) fn finish(module: &'static Module, mut drafts: Vec<CommandDraft>) -> 
             },
             is_refused_in_cluster: draft.is_refused_in_cluster,
             has_replicated: AtomicBool::new(false),
+            is_timer: false,
             callback: draft.callback,
         }
     };
@@ -96,7 +115,7 @@ fn locate_keys(argv: Args<'_>, found: &mut dyn FnMut(usize)) -> bool {
 /// The result of a command.
 #[derive(Debug)]
 pub struct Outcome {
-    /// One encoded reply, or the reason why the command could not run to its end.
+    /// One encoded reply, or the reason why the command could not run to its end. A timer's is empty.
     pub reply: Result<Vec<u8>, String>,
     /// The change in the module's memory.
     pub allocated_bytes: isize,
@@ -107,7 +126,8 @@ pub struct Outcome {
 /// A command in progress.
 pub struct Invocation {
     fiber: Fiber,
-    module: &'static Module,
+    /// The command that runs.
+    pub command: &'static ModuleCommand,
     allocated_bytes: isize,
 }
 
@@ -127,13 +147,43 @@ impl Invocation {
             reply: ReplyBuilder::new(protocol),
             ..CallState::default()
         };
-        let work = Box::new(move || {
+        let invocation = Invocation::with_work(command, state, move || {
             callback(Context::CURRENT, pointers.as_mut_ptr(), pointers.len() as c_int);
+        });
+        Invocation { allocated_bytes, ..invocation }
+    }
+
+    /// Prepares the callback of a timer. Its module must stay loaded until it ends.
+    ///
+    /// # Panics
+    /// Never for a timer from [`next_timer`](crate::next_timer).
+    pub fn for_timer(Timer { module, id, .. }: Timer) -> Invocation {
+        let command = module.timer_command.get().expect("the module has been loaded");
+        let state = CallState { command: Some(command), ..CallState::default() };
+        Invocation::with_work(command, state, move || {
+            // Under the module's lock, so that a timer that has been stopped never runs.
+            let action = module.timers.lock().remove(&id);
+            if let Some(action) = action {
+                (action.callback)(Context::CURRENT, action.data as *mut _);
+            }
+        })
+    }
+
+    fn with_work(
+        command: &'static ModuleCommand,
+        state: CallState,
+        work: impl FnOnce() + 'static,
+    ) -> Invocation {
+        let work = Box::new(move || {
+            if let Some(reason) = command.module.disabled.get() {
+                return with_state(|state| state.fail(format!("ERR {reason}")));
+            }
+            work();
             string_values::write_back_all();
         });
         // SAFETY: the closure borrows nothing.
         let fiber = unsafe { Fiber::new(command.module, state, work) };
-        Invocation { fiber, module: command.module, allocated_bytes }
+        Invocation { fiber, command, allocated_bytes: 0 }
     }
 
     /// Runs the command until it ends, or until the host returns [`WouldBlock`](crate::Refusal::WouldBlock).
@@ -141,10 +191,12 @@ impl Invocation {
         let (result, allocated_bytes) = memory::measure(|| {
             let CallState { failure, reply, is_nondeterministic, .. } =
                 self.fiber.resume(Some(host))?;
-            Some((
-                failure.map_or_else(|| Ok(reply.finish(self.module.name())), Err),
-                is_nondeterministic,
-            ))
+            let reply = match failure {
+                Some(error) => Err(error),
+                None if self.command.is_timer => Ok(Vec::new()),
+                None => Ok(reply.finish(self.command.module.name())),
+            };
+            Some((reply, is_nondeterministic))
         });
         self.allocated_bytes += allocated_bytes;
         let (reply, is_nondeterministic) = result?;

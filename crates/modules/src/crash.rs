@@ -1,9 +1,9 @@
-//! Names the running module in the log when the process crashes.
+//! Handles the signals of a crash: recovers if possible, or else names the running module in the log.
 
-use std::ffi::{CString, c_int, c_void};
+use std::ffi::{CString, c_int};
 use std::sync::OnceLock;
 
-use crate::lock;
+use crate::{lock, recovery};
 
 const SIGNALS: [(c_int, &str); 5] = [
     (libc::SIGSEGV, "SIGSEGV"),
@@ -28,7 +28,7 @@ pub fn report_crashes(log_file: &str) {
             let mut action: libc::sigaction = std::mem::zeroed();
             let mut previous = std::mem::zeroed();
             action.sa_sigaction = on_signal as *const () as usize;
-            action.sa_flags = libc::SA_SIGINFO | libc::SA_ONSTACK | libc::SA_RESETHAND;
+            action.sa_flags = libc::SA_SIGINFO | libc::SA_ONSTACK;
             libc::sigaction(signal, &raw const action, &raw mut previous);
             previous
         });
@@ -37,7 +37,10 @@ pub fn report_crashes(log_file: &str) {
 }
 
 /// Neither allocates nor locks: the crash may have happened inside the allocator.
-extern "C" fn on_signal(signal: c_int, info: &libc::siginfo_t, _context: *mut c_void) {
+extern "C" fn on_signal(signal: c_int, info: &libc::siginfo_t, context: &mut libc::ucontext_t) {
+    if recovery::try_recover(signal, info, context) {
+        return;
+    }
     let Some(reporter) = REPORTER.get() else { return };
     let Some(index) = SIGNALS.iter().position(|(known, _)| *known == signal) else { return };
     let (_, signal_name) = SIGNALS[index];
@@ -60,6 +63,7 @@ extern "C" fn on_signal(signal: c_int, info: &libc::siginfo_t, _context: *mut c_
                 std::ptr::null_mut(),
             );
         } else {
+            libc::signal(signal, libc::SIG_DFL);
             libc::raise(signal);
         }
     }

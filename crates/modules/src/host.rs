@@ -74,6 +74,10 @@ pub trait Host {
     /// Shows the key's value and expiry time to `visit`, if it exists.
     fn inspect(&mut self, key: &[u8], visit: &mut dyn FnMut(ValueRef<'_>, Option<UnixMillis>));
 
+    /// The address of the key's string, after a null byte has been put behind it. `None` if that is not
+    /// possible without a copy.
+    fn terminated_string(&mut self, key: &[u8]) -> Option<*const [u8]>;
+
     /// Returns the key's value, if it has a module's type.
     fn value(&mut self, key: &[u8], access: ValueAccess) -> Result<Option<ModuleValue>, Refusal>;
 

@@ -6,8 +6,8 @@
 //!
 //! A module is trusted. The unsafe code here assumes that it keeps the ABI's rules for pointers.
 //!
-//! **Invariants:** a module's code runs on one thread at a time. A thread never waits for a slot or
-//! for a module while it holds a module's lock.
+//! **Invariants:** a module's code runs on one thread at a time, and always on the same one if it
+//! could tell. A thread never waits for a slot or for another module while it holds a module's lock.
 
 #![allow(unsafe_code)]
 
@@ -19,13 +19,18 @@ mod host;
 mod library;
 mod lock;
 mod module;
+mod recovery;
 mod setting;
+mod thread;
+mod timer;
+mod traits;
 mod value;
 
 pub use api::supported_functions;
 pub use command::{Invocation, ModuleCommand, Outcome};
 pub use crash::report_crashes;
 pub use host::{CallOptions, Host, Refusal, Situation, ValueAccess};
-pub use library::{LoadError, LoadRequest, find_type, load, loaded, unload};
+pub use library::{LoadError, LoadRequest, find_type, has_data_types, load, loaded, unload};
 pub use module::Module;
 pub use setting::{Setting, find_setting};
+pub use timer::{Timer, next_timer, watch_timers};

@@ -10,10 +10,12 @@ use slotward_commands::Registry;
 use slotward_types::ModuleType;
 
 use crate::api::strings::Arguments;
-use crate::api::{Context, ERR};
-use crate::command::{self, CommandCallback};
+use crate::api::{Context, ERR, unsupported};
+use crate::command::{self, CommandCallback, ModuleCommand};
 use crate::host::Situation;
 use crate::module::Module;
+use crate::thread::{ModuleThread, run_on};
+use crate::traits::Traits;
 
 /// The names of the modules whose commands are built in.
 pub(crate) const BUILT_IN_NAMES: [&str; 6] =
@@ -55,6 +57,12 @@ pub fn loaded() -> Vec<&'static Module> {
     LOADED.read().clone()
 }
 
+/// Whether any loaded module has a data type. Such a module may expect that old values are freed
+/// before others take their keys, as in Redis.
+pub fn has_data_types() -> bool {
+    LOADED.read().iter().any(|module| !module.registered.lock().types.is_empty())
+}
+
 /// Looks up a loaded module's data type.
 pub fn find_type(name: &str) -> Option<&'static dyn ModuleType> {
     LOADED.read().iter().find_map(|module| {
@@ -78,22 +86,38 @@ pub fn load(
     if BUILT_IN_FILES.contains(&stem) {
         return Err(LoadError::BuiltIn);
     }
-    let library = open(&request.path).map_err(LoadError::Failed)?;
+    check_file(&request.path).map_err(LoadError::Failed)?;
+    let traits = Traits::of(&request.path);
+    let thread = traits.needs_one_thread.then(ModuleThread::start).transpose();
+    let thread =
+        thread.map_err(|error| LoadError::Failed(format!("cannot start its thread: {error}")))?;
+    // The library's initializers belong on that thread too.
+    let library =
+        run_on(thread.as_ref(), false, || open(&request.path)).map_err(LoadError::Failed)?;
     let module: &'static Module = Box::leak(Box::new(Module {
         request,
         identity: Default::default(),
         library: library.into(),
         registry,
+        traits,
+        thread,
         lock: Default::default(),
+        timers: Default::default(),
         registered: Default::default(),
         commands: Default::default(),
+        timer_command: Default::default(),
         is_loaded: true.into(),
+        waits_for_slots: false.into(),
+        disabled: Default::default(),
+        is_stuck: false.into(),
+        last_info: Default::default(),
     }));
     if let Err(error) = initialize(module, accept) {
         module.is_loaded.store(false, Ordering::Release);
         return Err(error);
     }
     LOADED.write().push(module);
+    crate::timer::notify_listener();
     Ok(module)
 }
 
@@ -112,6 +136,7 @@ fn initialize(
     let status = module.run(|| args.pass_to(on_load));
 
     let mut registered = module.registered.lock();
+    module.timer_command.get_or_init(|| ModuleCommand::for_timers(module));
     module
         .commands
         .get_or_init(|| command::finish(module, std::mem::take(&mut registered.commands)));
@@ -147,10 +172,14 @@ fn initialize(
 /// Unloads a module. None of its commands may be in progress.
 ///
 /// # Errors
-/// If it has data types, or refuses. The texts are those of Redis.
+/// If it has data types or timers, or refuses. The texts are those of Redis.
 pub fn unload(module: &'static Module) -> Result<(), String> {
     if !module.registered.lock().types.is_empty() {
         return Err("the module exports one or more module-side data types, can't unload".into());
+    }
+    if !module.timers.lock().is_empty() {
+        return Err("the module holds timer that is not fired. Please stop the timer or wait until it fires."
+            .into());
     }
     let on_unload =
         find_symbol(module, [c"RedisModule_OnUnload", c"ValkeyModule_OnUnload"]).map(|symbol| {
@@ -171,13 +200,17 @@ pub fn unload(module: &'static Module) -> Result<(), String> {
     Ok(())
 }
 
-fn open(path: &str) -> Result<*mut c_void, String> {
-    // No file that the server writes is executable, so a client cannot make it load one of those.
+/// No file that the server writes is executable, so a client cannot make it load one of those.
+fn check_file(path: &str) -> Result<(), String> {
     if let Ok(metadata) = Path::new(path).metadata()
         && (!metadata.is_file() || metadata.permissions().mode() & 0o111 == 0)
     {
         return Err("it is not a file with execute permission".into());
     }
+    Ok(())
+}
+
+fn open(path: &str) -> Result<*mut c_void, String> {
     // The dynamic linker returns an open library of the same name even if its file was replaced.
     // Another spelling makes it look at the file, so that a corrected module can be loaded.
     let path = match path.rsplit_once('/') {
@@ -207,7 +240,9 @@ fn find_symbol(module: &Module, names: [&CStr; 2]) -> Option<*mut c_void> {
 
 /// # Safety
 /// The library is open, and none of its code runs again.
-unsafe fn close(module: &Module) {
+unsafe fn close(module: &'static Module) {
+    unsupported::forget(module);
+    let library = module.library.load(Ordering::Relaxed);
     // SAFETY: guaranteed by the caller.
-    unsafe { libc::dlclose(module.library.load(Ordering::Relaxed)) };
+    module.locked(|| module.on_own_thread(|| unsafe { libc::dlclose(library) }));
 }

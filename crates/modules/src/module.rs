@@ -13,6 +13,9 @@ use crate::command::{CommandDraft, ModuleCommand};
 use crate::library::LoadRequest;
 use crate::lock::ModuleLock;
 use crate::setting::Setting;
+use crate::thread::ModuleThread;
+use crate::timer::Timers;
+use crate::traits::Traits;
 use crate::value::DataType;
 
 /// A module. It is never freed, because queued commands may refer to it after it is unloaded.
@@ -23,12 +26,23 @@ pub struct Module {
     pub(crate) library: AtomicPtr<c_void>,
     /// The commands that existed before it was loaded.
     pub(crate) registry: &'static Registry,
+    pub(crate) traits: Traits,
+    pub(crate) thread: Option<ModuleThread>,
     pub(crate) lock: ModuleLock,
+    pub(crate) timers: Mutex<Timers>,
     /// Never held while the module's code runs.
     pub(crate) registered: Mutex<Registered>,
     /// Set when loading has ended.
     pub(crate) commands: OnceLock<Vec<ModuleCommand>>,
+    /// What its timers run as.
+    pub(crate) timer_command: OnceLock<ModuleCommand>,
     pub(crate) is_loaded: AtomicBool,
+    pub(crate) waits_for_slots: AtomicBool,
+    /// Why its commands and timers no longer run.
+    pub(crate) disabled: OnceLock<String>,
+    /// It is disabled, and has been found to hold a lock for good. None of its callbacks runs.
+    pub(crate) is_stuck: AtomicBool,
+    pub(crate) last_info: Mutex<Vec<(String, String)>>,
 }
 
 #[derive(Default)]
@@ -62,6 +76,25 @@ impl Module {
         self.is_loaded.load(Ordering::Acquire)
     }
 
+    /// Whether all of its code runs on a thread of its own.
+    pub fn has_own_thread(&self) -> bool {
+        self.thread.is_some()
+    }
+
+    /// Whether it has ever started a timer, or had a command wait for a slot. Its other commands must
+    /// then keep out of the way of such a callback, which may be in the middle of changing its state.
+    pub fn waits_for_slots(&self) -> bool {
+        self.waits_for_slots.load(Ordering::Relaxed)
+    }
+
+    /// Refuses its commands and timers from now on, because they might never return.
+    pub(crate) fn disable(&self, reason: String) {
+        let text = format!("the module '{}' is disabled until a restart: {reason}", self.name());
+        if self.disabled.set(text.clone()).is_ok() {
+            tracing::error!("{text}");
+        }
+    }
+
     /// Its commands and subcommands.
     pub fn commands(&self) -> &[ModuleCommand] {
         self.commands.get().map_or(&[], Vec::as_slice)
@@ -79,14 +112,18 @@ impl Module {
 
     /// Its `INFO` sections: titles and lines.
     pub fn info(&'static self) -> Vec<(String, String)> {
-        let callback = self.registered.lock().info;
-        let mut out = InfoSections::new(self.name());
-        if let Some(callback) = callback
-            && let Err(error) = self.run_if_loaded(|| callback(&raw mut out, 0))
-        {
-            tracing::warn!("INFO is incomplete: {error}");
-        }
-        out.finish()
+        let Some(callback) = self.registered.lock().info else { return Vec::new() };
+        self.locked(|| {
+            // A command that waits for a slot may hold a lock that the callback needs.
+            if !self.may_hold_locks() {
+                let mut out = InfoSections::new(self.name());
+                if let Err(error) = self.run_if_loaded(|| callback(&raw mut out, 0)) {
+                    tracing::warn!("INFO is incomplete: {error}");
+                }
+                *self.last_info.lock() = out.finish();
+            }
+            self.last_info.lock().clone()
+        })
     }
 
     /// Tells the module that the process is about to exit. None of its code runs afterwards.

@@ -14,6 +14,7 @@ const HIDDEN: c_uint = 1 << 4;
 const PROTECTED: c_uint = 1 << 5;
 const MEMORY: c_uint = 1 << 7;
 const BITFLAGS: c_uint = 1 << 8;
+pub(crate) const UNPREFIXED: c_uint = 1 << 9;
 
 /// A pointer that is only passed back to the module.
 pub(crate) type PrivateData = usize;
@@ -30,8 +31,10 @@ pub(crate) enum Accessors {
 
 /// A module's setting.
 pub struct Setting {
-    /// `module.name`.
+    /// `module.name`, or the name alone if the module has asked for that.
     pub full_name: String,
+    /// Another name, which only a setting without a prefix can have.
+    pub alias: Option<String>,
     /// The default value, as `CONFIG GET` shows it.
     pub default: Vec<u8>,
     pub(crate) module: &'static Module,
@@ -44,10 +47,7 @@ pub struct Setting {
 
 /// Looks up a setting of a loaded module, ignoring case.
 pub fn find_setting(name: &str) -> Option<&'static Setting> {
-    loaded()
-        .into_iter()
-        .flat_map(Module::settings)
-        .find(|setting| setting.full_name.eq_ignore_ascii_case(name))
+    loaded().into_iter().flat_map(Module::settings).find(|setting| setting.is_named(name))
 }
 
 pub(crate) fn format_bool(value: c_int) -> Vec<u8> {
@@ -64,6 +64,16 @@ pub(crate) fn format_choice(choices: &[(String, c_int)], value: c_int) -> Vec<u8
 }
 
 impl Setting {
+    /// Its full name, and its alias.
+    pub fn names(&self) -> impl Iterator<Item = &str> {
+        std::iter::once(self.full_name.as_str()).chain(self.alias.as_deref())
+    }
+
+    /// Whether this is one of its names, ignoring case.
+    pub fn is_named(&self, name: &str) -> bool {
+        self.names().any(|own| own.eq_ignore_ascii_case(name))
+    }
+
     /// Whether it is set only when the module is loaded.
     pub fn is_immutable(&self) -> bool {
         self.flags & IMMUTABLE != 0

@@ -1,11 +1,12 @@
 //! Data types that modules define, and their values.
 //!
 //! A snapshot does not call a module under the keyspace's locks. It takes a frozen view, and saves
-//! it later. A command that is about to change the value saves the outstanding views first.
+//! it later. Whoever is about to change or free the value saves the outstanding view first. So a view
+//! does not keep a deleted value alive, whose `free` the module expects before the key is used again.
 
 use std::any::Any;
 use std::ffi::{c_int, c_void};
-use std::sync::atomic::{AtomicPtr, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicPtr, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
 use parking_lot::Mutex;
@@ -75,6 +76,14 @@ impl TypeMethods {
         }
         (self.unlink != 0 || self.unlink2 != 0).then_some("unlink")
     }
+
+    /// A callback that the type lacks, and without which its values cannot be stored.
+    pub(crate) fn missing_callback(&self) -> Option<&'static str> {
+        if self.rdb_save.is_none() {
+            return Some("rdb_save");
+        }
+        self.rdb_load.is_none().then_some("rdb_load")
+    }
 }
 
 /// A registered type. Its module cannot be unloaded.
@@ -83,6 +92,8 @@ pub(crate) struct DataType {
     pub(crate) name: &'static str,
     pub(crate) version: u64,
     pub(crate) methods: TypeMethods,
+    /// Whether any value has been saved.
+    pub(crate) has_saved: AtomicBool,
 }
 
 impl DataType {
@@ -94,11 +105,31 @@ impl DataType {
         let object = Object { data_type: self, pointer: pointer.into(), frozen: Mutex::default() };
         ModuleValue { object: Arc::new(object), bytes: size_of::<Object>() }
     }
+
+    /// `pointer` is a live value of this type.
+    fn save(&'static self, pointer: *mut c_void) -> Result<SavedValue, String> {
+        let DataType { module, name, version, methods, has_saved } = self;
+        let mut io = Io::new(Parts::default());
+        let rdb_save = methods.rdb_save.expect("checked when the type was created");
+        module.run_if_loaded(|| rdb_save(&raw mut io, pointer)).map_err(|reason| {
+            format!("a value of the module type {name} cannot be saved: {reason}")
+        })?;
+        has_saved.store(true, Ordering::Relaxed);
+        Ok(SavedValue { type_name: name, version: *version, parts: Arc::new(io.into_parts()) })
+    }
+
+    /// `pointer` is a live value of this type.
+    fn digest(&'static self, pointer: *mut c_void) -> Option<Parts> {
+        let digest = self.methods.digest?;
+        let mut sequences = Sequences::default();
+        self.module.run_if_loaded(|| digest(&raw mut sequences, pointer)).ok()?;
+        Some(sequences.ended)
+    }
 }
 
 impl ModuleType for DataType {
     fn load(&'static self, version: u64, parts: Parts) -> Result<ModuleValue, String> {
-        let rdb_load = self.methods.rdb_load.ok_or("the type has no rdb_load callback")?;
+        let rdb_load = self.methods.rdb_load.expect("checked when the type was created");
         let saved_bytes = parts.bytes();
         let mut io = Io::new(parts);
         let (pointer, allocated_bytes) = memory::measure(|| {
@@ -121,16 +152,15 @@ impl ModuleType for DataType {
 }
 
 /// A value that is no longer used.
-pub(crate) struct Garbage(&'static DataType, AtomicPtr<c_void>);
+pub(crate) struct Garbage(&'static DataType, AtomicPtr<c_void>, Weak<Frozen>);
 
 impl Garbage {
     pub(crate) fn free(self) {
-        let Garbage(data_type, pointer) = self;
+        let Garbage(data_type, pointer, frozen) = self;
+        Frozen::detach(&frozen);
         let Some(free) = data_type.methods.free else { return };
         let module = data_type.module;
-        // Measured apart, so that the running command's values are not credited with it.
-        if let (Err(error), _) =
-            memory::measure(|| module.run_if_loaded(|| free(pointer.into_inner())))
+        if let Err(error) = module.run_if_loaded(|| free(pointer.into_inner()))
             && module.is_loaded()
         {
             tracing::warn!("a value was not freed: {error}");
@@ -155,15 +185,6 @@ impl Object {
     pub(crate) fn pointer(&self) -> *mut c_void {
         self.pointer.load(Ordering::Relaxed)
     }
-
-    /// Call before the value may change.
-    pub(crate) fn detach_snapshots(&self) {
-        let frozen = std::mem::take(&mut *self.frozen.lock());
-        if let Some(frozen) = frozen.upgrade() {
-            // The snapshot reports a failure.
-            let _saved = frozen.save();
-        }
-    }
 }
 
 impl ModuleObject for Object {
@@ -172,23 +193,31 @@ impl ModuleObject for Object {
     }
 
     fn save(&self) -> Result<SavedValue, String> {
-        let DataType { module, name, version, methods } = self.data_type;
-        let mut io = Io::new(Parts::default());
-        let outcome = match methods.rdb_save {
-            Some(rdb_save) => module.run_if_loaded(|| rdb_save(&raw mut io, self.pointer())),
-            None => Err("the type has no rdb_save callback".into()),
-        };
-        outcome.map_err(|reason| {
-            format!("a value of the module type {name} cannot be saved: {reason}")
-        })?;
-        Ok(SavedValue { type_name: name, version: *version, parts: Arc::new(io.into_parts()) })
+        self.data_type.save(self.pointer())
+    }
+
+    fn check_type(&self) -> Result<(), String> {
+        if self.data_type.has_saved.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        self.save().map(drop)
+    }
+
+    fn detach_views(&self) {
+        let frozen = std::mem::take(&mut *self.frozen.lock());
+        Frozen::detach(&frozen);
     }
 
     fn freeze(self: Arc<Self>) -> Arc<dyn ModuleObject> {
         let mut current = self.frozen.lock();
-        let frozen = current
-            .upgrade()
-            .unwrap_or_else(|| Arc::new(Frozen { object: self.clone(), saved: OnceLock::new() }));
+        let frozen = current.upgrade().unwrap_or_else(|| {
+            Arc::new(Frozen {
+                data_type: self.data_type,
+                pointer: self.pointer().into(),
+                object: Arc::downgrade(&self),
+                detached: OnceLock::new(),
+            })
+        });
         *current = Arc::downgrade(&frozen);
         frozen
     }
@@ -207,10 +236,7 @@ impl ModuleObject for Object {
     }
 
     fn digest_parts(&self) -> Option<Parts> {
-        let digest = self.data_type.methods.digest?;
-        let mut sequences = Sequences::default();
-        self.data_type.module.run_if_loaded(|| digest(&raw mut sequences, self.pointer())).ok()?;
-        Some(sequences.ended)
+        self.data_type.digest(self.pointer())
     }
 
     fn reported_bytes(&self) -> Option<usize> {
@@ -221,38 +247,66 @@ impl ModuleObject for Object {
 
 impl Drop for Object {
     fn drop(&mut self) {
-        self.data_type.module.discard(Garbage(self.data_type, self.pointer().into()));
+        let frozen = std::mem::take(self.frozen.get_mut());
+        self.data_type.module.discard(Garbage(self.data_type, self.pointer().into(), frozen));
     }
 }
 
 /// A snapshot's view of a value.
 struct Frozen {
-    object: Arc<Object>,
-    saved: OnceLock<Result<SavedValue, String>>,
+    data_type: &'static DataType,
+    /// Valid and unchanged under the module's lock, for as long as `detached` is not set.
+    pointer: AtomicPtr<c_void>,
+    object: Weak<Object>,
+    detached: OnceLock<Detached>,
+}
+
+/// What a view needs of a value that has changed or is gone.
+struct Detached {
+    saved: Result<SavedValue, String>,
+    digest: Option<Parts>,
+}
+
+impl Frozen {
+    fn pointer(&self) -> *mut c_void {
+        self.pointer.load(Ordering::Relaxed)
+    }
+
+    /// Makes the view independent of its value, if anybody still has it. That one reports a failure.
+    fn detach(view: &Weak<Frozen>) {
+        let Some(view) = view.upgrade() else { return };
+        let data_type = view.data_type;
+        data_type.module.locked(|| {
+            view.detached.get_or_init(|| Detached {
+                saved: data_type.save(view.pointer()),
+                digest: data_type.digest(view.pointer()),
+            });
+        });
+    }
+
+    /// Calls `live` with the value, or `detached` with what was kept of it.
+    fn read<R>(&self, live: impl FnOnce(*mut c_void) -> R, detached: impl Fn(&Detached) -> R) -> R {
+        if let Some(kept) = self.detached.get() {
+            return detached(kept);
+        }
+        self.data_type.module.locked_when_idle(|| match self.detached.get() {
+            Some(kept) => detached(kept),
+            None => live(self.pointer()),
+        })
+    }
 }
 
 impl ModuleObject for Frozen {
     fn type_name(&self) -> &'static str {
-        self.object.type_name()
+        self.data_type.name
     }
 
     fn save(&self) -> Result<SavedValue, String> {
-        // The module's lock comes first, since a command holds it when it gets here.
-        let save = || {
-            self.object.data_type.module.locked(|| self.saved.get_or_init(|| self.object.save()))
-        };
-        self.saved.get().unwrap_or_else(save).clone()
+        self.read(|pointer| self.data_type.save(pointer), |kept| kept.saved.clone())
     }
 
     fn digest_parts(&self) -> Option<Parts> {
-        let data_type = self.object.data_type;
-        data_type.methods.digest?;
-        data_type.module.locked(|| {
-            let Some(saved) = self.saved.get() else { return self.object.digest_parts() };
-            // The value may have changed since, so the callback gets a copy of the saved one.
-            let saved = saved.as_ref().ok()?;
-            data_type.load(saved.version, Parts::clone(&saved.parts)).ok()?.object.digest_parts()
-        })
+        self.read(|pointer| self.data_type.digest(pointer), |kept| kept.digest.clone())
     }
 
     fn freeze(self: Arc<Self>) -> Arc<dyn ModuleObject> {
@@ -263,7 +317,8 @@ impl ModuleObject for Frozen {
 impl Drop for Frozen {
     /// A weak reference would keep this view's allocation for as long as the value lives.
     fn drop(&mut self) {
-        let mut current = self.object.frozen.lock();
+        let Some(object) = self.object.upgrade() else { return };
+        let mut current = object.frozen.lock();
         if current.strong_count() == 0 {
             *current = Weak::new();
         }

@@ -8,8 +8,8 @@ const INTRODUCTION: &str = "\
 
 # Module API
 
-These functions are available with the prefixes `RedisModule_` and `ValkeyModule_`. Calling any other is an
-[error that names it](../operate/modules.md#unsupported-functions). Valkey's
+These functions are available with the prefixes `RedisModule_` and `ValkeyModule_`. Any other is a
+[null pointer](../operate/modules.md#unsupported-functions). Valkey's
 [reference](https://valkey.io/topics/modules-api-ref/) describes them, and
 [Modules](../operate/modules.md#differences-from-redis) lists the differences.
 

@@ -274,7 +274,7 @@ async fn first_live_key(call: &mut NodeCall<'_>) -> Option<Vec<u8>> {
     None
 }
 
-/// Accepts `ASYNC` and `SYNC`, but memory is always freed in the background.
+/// Accepts `ASYNC` and `SYNC`, but memory is freed in the background, unless modules have types.
 fn check_flush_args(call: &NodeCall<'_>) -> CommandResult {
     match call.argv.len() {
         1 => Ok(()),
@@ -289,7 +289,11 @@ fn flush(call: &mut NodeCall<'_>, dbs: DbSet) -> CommandResult {
     let held_locks = call.locked.as_deref().unwrap_or(&no_locks);
     call.node.cluster.moves.on_flush(call.node);
     let detached = call.node.keyspace.flush_holding(dbs, held_locks);
-    call.node.housekeeping.lazy_free.drop_later(detached);
+    let is_async = call.argv.len() == 2 && call.is_word(1, "ASYNC");
+    match slotward_modules::has_data_types() && !is_async {
+        true => drop(detached),
+        false => call.node.housekeeping.lazy_free.drop_later(detached),
+    }
     call.effects.add_changes(1);
     call.reply.ok();
     Ok(())

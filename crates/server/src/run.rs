@@ -13,6 +13,7 @@ use slotward_node::cluster::control::{Control, SentinelGroup};
 use slotward_node::cluster::{control, users};
 use slotward_node::execution::command_table::CommandTable;
 use slotward_node::execution::expiry;
+use slotward_node::execution::script::module::timers as module_timers;
 use slotward_node::node::feature::Feature;
 use slotward_node::node::{Node, NodeParams, Rebind};
 use slotward_node::persistence::{aof, dir_lock, encryption, loading, saves};
@@ -191,6 +192,9 @@ fn node_params(
 /// Starts the background tasks of the workers.
 fn start_tasks(node: &Node, settings: &Settings, secrets: ExternalSecrets) {
     node.spawn_on(0, timers::run);
+    if node.commands.allows_modules() {
+        node.spawn_on(0, module_timers::run);
+    }
     node.spawn_on(0, |worker| users::propagate_password(worker.node.clone()));
     node.spawn_on(0, |worker| secrets.propagate(worker.node.clone()));
     node.spawn_on(0, |worker| saves::watch_disk(worker.node.clone()));

@@ -77,6 +77,17 @@ pub trait ModuleObject: Any + Send + Sync {
     /// If the module cannot save it. The text names the type.
     fn save(&self) -> Result<SavedValue, String>;
 
+    /// Saves the value on trial, unless one of its type has been saved before.
+    ///
+    /// # Errors
+    /// As [`ModuleObject::save`].
+    fn check_type(&self) -> Result<(), String> {
+        Ok(())
+    }
+
+    /// Saves the value for the views that still need it. Call before it may change. May wait for the module.
+    fn detach_views(&self) {}
+
     /// Returns a view of the value as it is now. Never waits for the module.
     fn freeze(self: Arc<Self>) -> Arc<dyn ModuleObject>;
 

@@ -79,7 +79,7 @@ pub(crate) const CRATES: &[Crate] = &[
     impure("tls", &["config", "net"]),
     impure("auth", &["net", "encryption", "tls"]),
     impure("http", &["types", "system", "tls"]),
-    impure("client", &["types", "net", "resp", "config", "tls"]),
+    impure("client", &["types", "net", "resp", "config", "tls", "topology"]),
     impure("transfer", &["client", "rdb", "resp", "tls", "topology", "types"]),
     impure(
         "console",

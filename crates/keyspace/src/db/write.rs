@@ -180,6 +180,33 @@ impl<'a> Db<'a> {
         Ok(result)
     }
 
+    /// Puts a null byte behind the key's string, for C code, and returns the string. This is no change
+    /// of the value, and the byte stays until the next one. Returns `None` if the string has no buffer
+    /// of its own, or a snapshot has borrowed it.
+    pub fn terminated_string(&mut self, key: &Key<'_>) -> Option<&[u8]> {
+        self.live_entry(key)?;
+        let mut occupied = self.find_mut(key)?;
+        let before = occupied.view().memory();
+        if occupied.view().is_lent() && !occupied.view().is_borrowed() {
+            occupied.update(Entry::into_owned);
+        }
+        if !occupied.view().is_lent() && occupied.view().shared().is_some() {
+            occupied.update(Entry::into_editable);
+        }
+        // SAFETY: the entry is live and exclusively borrowed; it is not dropped here.
+        let mut entry = ManuallyDrop::new(unsafe { Entry::from_raw(occupied.raw()) });
+        let is_terminated = entry.buffer_mut().map(|buffer| {
+            buffer.reserve_exact(1);
+            buffer.spare_capacity_mut()[0].write(0);
+        });
+        self.count_bytes(self.index, before, occupied.view().memory());
+        is_terminated?;
+        match self.stored_entry(key)?.value() {
+            ValueRef::String(Str::Bytes(bytes)) => Some(bytes),
+            _ => None,
+        }
+    }
+
     // --- any type
 
     /// Sets the key, replacing any value.
@@ -790,7 +817,8 @@ impl<'a> Db<'a> {
             ValueRef::Json(document) => document.heap_bytes() >> 10,
             ValueRef::Series(series) => series.chunk_count() * 2,
             ValueRef::Suggestions(suggestions) => suggestions.len() * 2,
-            ValueRef::Module(value) => value.bytes >> 6,
+            // Its module expects `free` before the key is used again.
+            ValueRef::Module(_) => return,
         };
         if free_effort >= LAZY_FREE_MIN {
             self.keyspace.push_lazy_free(entry.into_value().0);

@@ -61,7 +61,10 @@ unsafe extern "C" fn slotward_call(
     format: Text,
     args: VaList,
 ) -> *mut CallReply {
-    require_command("Call");
+    if !require_command("Call") {
+        set_errno(libc::ENOTSUP);
+        return ptr::null_mut();
+    }
     // SAFETY: guaranteed by the caller.
     let Some(argv) = (unsafe { build_command(name, format, args) }) else {
         set_errno(libc::EBADF);
@@ -114,6 +117,8 @@ unsafe extern "C" fn slotward_replicate(name: Text, format: Text, args: VaList) 
 }
 
 extern "C" fn replicate_verbatim(_: Context) -> c_int {
-    with_host(|host| host.replicate_verbatim());
+    if with_state(|state| state.command.is_some_and(|command| !command.is_timer)) {
+        with_host(|host| host.replicate_verbatim());
+    }
     OK
 }

@@ -117,6 +117,10 @@ impl CallReply {
         &self.buffer[self.contents.clone()]
     }
 
+    pub(super) fn first_element(&self) -> Option<&CallReply> {
+        self.elements.first()
+    }
+
     pub(super) fn number<T: std::str::FromStr>(&self) -> Option<T> {
         str::from_utf8(self.contents()).ok()?.parse().ok()
     }

@@ -62,6 +62,7 @@ fn has_field(key: KeyHandle, field: &[u8]) -> bool {
 unsafe extern "C" fn slotward_hash_get(key: KeyHandle, flags: c_int, args: VaList) -> c_int {
     if flags >= COUNT_ALL << 1 {
         super::unsupported::refuse("HashGet with a flag for field TTLs");
+        return ERR;
     }
     if !matches!(key.kind(), None | Some(Kind::Hash)) {
         return ERR;

@@ -1,13 +1,12 @@
 //! The module's identity, the state of the server, clocks and the log.
 
 use std::ffi::{c_int, c_void};
-use std::sync::LazyLock;
-use std::time::{Instant, SystemTime};
+use std::time::SystemTime;
 
 use slotward_commands::EventClass;
 use slotward_resp::Protocol;
 
-use super::ffi::{OK, Out, Text, status};
+use super::ffi::{ERR, OK, Out, Text, status};
 use super::strings::StringRef;
 use super::{get_api, register, unsupported};
 use crate::fiber::{with_host, with_state};
@@ -167,8 +166,7 @@ extern "C" fn milliseconds() -> i64 {
 
 /// Modules use this to time their own work, so it does not count as nondeterministic.
 extern "C" fn monotonic_microseconds() -> u64 {
-    static START: LazyLock<Instant> = LazyLock::new(Instant::now);
-    START.elapsed().as_micros() as u64
+    crate::timer::uptime().as_micros() as u64
 }
 
 /// # Safety
@@ -245,6 +243,7 @@ extern "C" fn subscribe(
 ) -> c_int {
     if event.id != ServerEvent::SHUTDOWN.id {
         unsupported::refuse("SubscribeToServerEvent for an event other than shutdown");
+        return ERR;
     }
     if let Some(module) = running() {
         module.registered.lock().on_shutdown = callback;

@@ -6,14 +6,15 @@ use std::sync::atomic::Ordering;
 
 use slotward_commands::Flags;
 use slotward_keyspace::ValueRef;
-use slotward_types::ModuleTypes;
+use slotward_types::{ModuleObject, ModuleType, ModuleTypes, ModuleValue, Parts};
 
 use super::ffi::{ERR, OK, Out, Text};
 use super::keys::KeyHandle;
 use super::{Context, is_identifier, register};
-use crate::fiber::{abandon, request, with_state};
+use crate::fiber::{abandon, fail, on_caller, request, with_state};
 use crate::host::ValueAccess;
 use crate::library::find_type;
+use crate::lock::running;
 use crate::value::{DataType, Object, TypeMethods};
 
 functions! {
@@ -39,15 +40,20 @@ unsafe extern "C" fn create(
     let methods = unsafe { TypeMethods::read(methods) }?;
     let name = name.leak();
     if let Some(callback) = methods.unsupported_callback() {
-        abandon(format_args!(
-            "gives the type {name} the callback {callback}, which is not supported"
-        ));
+        fail(format_args!("gives the type {name} the callback {callback}, which is not supported"));
+        return None;
+    }
+    // Its first value would make every snapshot and full sync fail, or be lost in the next restart.
+    if let Some(callback) = methods.missing_callback() {
+        fail(format_args!("gives the type {name} no {callback} callback, which snapshots need"));
+        return None;
     }
     // Its commands would fail on those values, and a replica would miss writes.
     if ModuleTypes::was_opaque(name) && find_type(name).is_none() {
-        abandon(format_args!(
+        fail(format_args!(
             "needs a restart, because values of its type {name} were stored without it"
         ));
+        return None;
     }
     register(|module, registered| {
         if name.len() != NAME_LEN || !is_identifier(name) || !(0..=VERSION_MAX).contains(&version) {
@@ -57,8 +63,9 @@ unsafe extern "C" fn create(
         if is_taken || registered.types.iter().any(|known| known.name == name) {
             return Err(format!("the type {name} already exists"));
         }
+        let (version, has_saved) = (version as u64, false.into());
         let data_type: &DataType =
-            Box::leak(Box::new(DataType { module, name, version: version as u64, methods }));
+            Box::leak(Box::new(DataType { module, name, version, methods, has_saved }));
         registered.types.push(data_type);
         Ok(data_type)
     })
@@ -83,19 +90,38 @@ fn with_object<R>(key: KeyHandle, visit: impl FnOnce(&Object) -> R) -> Option<R>
         false if flags.contains(Flags::WRITE) => ValueAccess::MaybeWrite,
         false => ValueAccess::Read,
     };
-    let Ok(value) = request(|host| host.value(name.bytes(), access)) else {
-        // The module has seen the type, and would use the result without a check.
-        abandon(format_args!("was denied a key"));
-        return None;
+    let value = match request(|host| host.value(name.bytes(), access)) {
+        Ok(value) => value?,
+        Err(_) => substitute(key)?,
     };
-    let value = value?;
     let object = Object::of(&value)?;
     if access != ValueAccess::Read {
-        object.detach_snapshots();
+        // The value may be another module's, whose lock only the caller can wait for.
+        on_caller(|_| object.detach_views());
     }
     let result = visit(object);
     with_state(|state| state.values.push(value));
     Some(result)
+}
+
+/// What a failed command gets instead of a value that it must not change. The module has seen the type,
+/// and would use the result without a check. So it is either ended, or works on a copy.
+fn substitute(key: KeyHandle) -> Option<ModuleValue> {
+    let copy = || {
+        let value = key.inspect(|value, _| match value {
+            ValueRef::Module(value) => Some(value.clone()),
+            _ => None,
+        })??;
+        on_caller(move |_| {
+            let saved = value.object.save().ok()?;
+            Object::of(&value)?.data_type.load(saved.version, Parts::clone(&saved.parts)).ok()
+        })
+    };
+    let copy = running().is_some_and(|module| module.traits.has_locks).then(copy).flatten();
+    if copy.is_none() {
+        abandon(format_args!("was denied a key"));
+    }
+    copy
 }
 
 extern "C" fn get_value(key: KeyHandle) -> *mut c_void {

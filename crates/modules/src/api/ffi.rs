@@ -97,6 +97,10 @@ impl<T> Out<T> {
         }
     }
 
+    pub(super) fn address(&self) -> usize {
+        self.0.addr()
+    }
+
     /// Sets the result if there is one, and returns the status.
     pub(super) fn set_some(self, value: Option<T>) -> c_int {
         status(value.map(|value| self.set(value)).is_some())

@@ -13,6 +13,7 @@ use slotward_types::UnixMillis;
 use super::call_reply::{self, CallReply};
 use super::context::{mark_nondeterministic, situation};
 use super::ffi::status;
+use super::sorted_sets::RangeCursor;
 use super::strings::{OwnedString, StringRef};
 use super::{Context, string_values};
 use crate::fiber::{request, require_command, with_host, with_state};
@@ -28,6 +29,7 @@ functions! {
     DeleteKey => delete,
     UnlinkKey => delete,
     SignalModifiedKey => signal_modified,
+    SignalKeyAsReady => signal_ready,
     GetExpire => ttl,
     SetExpire => set_ttl,
     GetAbsExpire => expiry_time,
@@ -48,6 +50,7 @@ pub(crate) struct OpenKeys {
 struct OpenKey {
     name: OwnedString,
     is_writable: bool,
+    cursor: Option<RangeCursor>,
 }
 
 /// `RedisModuleKey`. 0 is a key that was opened for reading and does not exist.
@@ -62,6 +65,14 @@ impl KeyHandle {
 
     pub(super) fn is_writable(self) -> bool {
         with_state(|state| state.keys.keys.get(&self).is_some_and(|key| key.is_writable))
+    }
+
+    pub(super) fn cursor(self) -> Option<RangeCursor> {
+        with_state(|state| state.keys.keys.get(&self)?.cursor.clone())
+    }
+
+    pub(super) fn set_cursor(self, cursor: Option<RangeCursor>) {
+        with_state(|state| state.keys.keys.get_mut(&self).map(|key| key.cursor = cursor));
     }
 
     /// Returns `None` if the key does not exist, or could not be opened.
@@ -112,11 +123,13 @@ pub(super) fn run(command: &str, key: &[u8], args: &[&[u8]]) -> Option<CallReply
 }
 
 extern "C" fn open(_: Context, name: StringRef, mode: c_int) -> KeyHandle {
-    require_command("OpenKey");
+    if !require_command("OpenKey") {
+        return KeyHandle::default();
+    }
     let is_writable = mode & WRITE != 0;
     // After a refusal, the key looks empty and the command fails.
     let _opened = request(|host| host.open(name.bytes(), is_writable || mode & UNOBSERVED == 0));
-    let key = OpenKey { name: OwnedString::new(name.bytes()), is_writable };
+    let key = OpenKey { name: OwnedString::new(name.bytes()), is_writable, cursor: None };
     let handle = with_state(|state| {
         state.keys.last_handle += 1;
         let handle = KeyHandle(state.keys.last_handle);
@@ -151,6 +164,7 @@ extern "C" fn type_code(key: KeyHandle) -> c_int {
         Some(Kind::Set) => 4,
         Some(Kind::ZSet) => 5,
         Some(Kind::Stream) => 7,
+        Some(Kind::Array) => 8,
         Some(_) => 6,
     }
 }
@@ -163,6 +177,7 @@ pub(super) extern "C" fn length(key: KeyHandle) -> usize {
         Some(Kind::Set) => "SCARD",
         Some(Kind::ZSet) => "ZCARD",
         Some(Kind::Stream) => "XLEN",
+        Some(Kind::Array) => "ARCOUNT",
         _ => return 0,
     };
     key.run(command, &[]).and_then(|reply| reply.number()).unwrap_or(0)
@@ -184,6 +199,10 @@ extern "C" fn signal_modified(_: Context, name: StringRef) -> c_int {
     });
     status(signaled.is_ok())
 }
+
+/// Only a module's own commands could wait for this, and those never block. Clients that wait for a
+/// built-in type are always served.
+extern "C" fn signal_ready(_: Context, _key: StringRef) {}
 
 extern "C" fn expiry_time(key: KeyHandle) -> i64 {
     key.inspect(|_, expires_at| expires_at).flatten().map_or(NO_EXPIRE, |at| at.0)

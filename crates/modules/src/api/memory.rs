@@ -32,8 +32,12 @@ thread_local! {
 
 /// Records that a module's allocation has changed its size.
 pub(super) fn count(old_bytes: usize, new_bytes: usize) {
-    ALLOCATED_BYTES
-        .set(ALLOCATED_BYTES.get().wrapping_add(new_bytes as isize - old_bytes as isize));
+    add(new_bytes as isize - old_bytes as isize);
+}
+
+/// Adds to the current measurement.
+pub(crate) fn add(bytes: isize) {
+    ALLOCATED_BYTES.set(ALLOCATED_BYTES.get().wrapping_add(bytes));
 }
 
 /// Returns how much `work` adds to the memory of modules, without nested measurements.
@@ -183,16 +187,19 @@ unsafe extern "C" fn free(block: *mut c_void) {
     unsafe { c_heap::free(block) };
 }
 
-/// Copies bytes into a block that the module frees.
+/// Copies bytes into a block that the module frees, and adds a null byte.
 pub(super) fn duplicate(bytes: &[u8]) -> *mut c_void {
-    let block = allocate(bytes.len());
-    // SAFETY: the new block has this size.
-    unsafe { ptr::copy_nonoverlapping(bytes.as_ptr(), block.cast(), bytes.len()) };
-    block
+    let block = allocate(bytes.len() + 1).cast::<u8>();
+    // SAFETY: the new block has room for both.
+    unsafe {
+        ptr::copy_nonoverlapping(bytes.as_ptr(), block, bytes.len());
+        block.add(bytes.len()).write(0);
+    }
+    block.cast()
 }
 
 extern "C" fn duplicate_text(text: Text) -> *mut c_void {
-    duplicate(text.as_c_str().to_bytes_with_nul())
+    duplicate(text.bytes())
 }
 
 extern "C" fn allocate_temporary(_: Context, bytes: usize) -> *mut c_void {

@@ -14,6 +14,7 @@ mod command_info;
 mod commands;
 mod context;
 mod data_types;
+mod dict;
 pub(crate) mod digest;
 mod ffi;
 pub(crate) mod info;
@@ -22,9 +23,11 @@ pub(crate) mod keys;
 pub(crate) mod memory;
 pub(crate) mod reply;
 mod settings;
+mod sorted_sets;
 pub(crate) mod string_values;
 pub(crate) mod strings;
-mod unsupported;
+mod timers;
+pub(crate) mod unsupported;
 
 use std::ffi::{CString, c_int};
 
@@ -47,11 +50,14 @@ const TOPICS: &[(&str, &[Function])] = &[
     ("Keys", keys::FUNCTIONS),
     ("String values", string_values::FUNCTIONS),
     ("Hashes and lists", collections::FUNCTIONS),
+    ("Sorted sets", sorted_sets::FUNCTIONS),
     ("Calls and replication", call::FUNCTIONS),
     ("Call replies", call_reply::FUNCTIONS),
     ("Data types", data_types::FUNCTIONS),
     ("Saving and loading", io::FUNCTIONS),
     ("Digests", digest::FUNCTIONS),
+    ("Dictionaries", dict::FUNCTIONS),
+    ("Timers", timers::FUNCTIONS),
     ("INFO", info::FUNCTIONS),
     ("Settings", settings::FUNCTIONS),
 ];
@@ -64,7 +70,8 @@ pub fn supported_functions() -> Vec<(&'static str, Vec<&'static str>)> {
         .collect()
 }
 
-/// `GetApi`. A module requests every function of its header, so an unknown name is no error yet.
+/// `GetApi`. A module requests every function of its header, and ignores the errors. The variable
+/// of an unsupported function stays null.
 extern "C" fn get_api(name: Text, out: Out<*const ()>) -> c_int {
     let name = name.lossy();
     let Some(name) = name.strip_prefix("RedisModule_").or(name.strip_prefix("ValkeyModule_"))
@@ -73,8 +80,10 @@ extern "C" fn get_api(name: Text, out: Out<*const ()>) -> c_int {
     };
     let found =
         TOPICS.iter().flat_map(|(_, functions)| *functions).find(|(known, _)| *known == name);
-    out.set(found.map_or_else(|| unsupported::stub(name), |(_, address)| *address));
-    OK
+    if found.is_none() {
+        unsupported::record(out.address(), name);
+    }
+    out.set_some(found.map(|(_, address)| *address))
 }
 
 /// The state of one call into a module.
@@ -94,6 +103,7 @@ pub(crate) struct CallState {
     pub(crate) values: Vec<ModuleValue>,
     pub(crate) temporaries: memory::Temporaries,
     pub(crate) is_nondeterministic: bool,
+    pub(crate) unsupported_calls: usize,
 }
 
 impl CallState {

@@ -3,13 +3,14 @@
 // The ABI determines the signatures.
 #![allow(clippy::too_many_arguments)]
 
-use std::ffi::{c_int, c_uint};
+use std::ffi::{CString, c_int, c_uint};
 
 use super::ffi::{Array, ERR, Text, status};
 use super::strings::StringRef;
 use super::{Context, is_identifier, register};
 use crate::setting::{
-    Accessors, Applier, Getter, PrivateData, Setter, Setting, format_bool, format_choice,
+    Accessors, Applier, Getter, PrivateData, Setter, Setting, UNPREFIXED, find_setting,
+    format_bool, format_choice,
 };
 
 functions! {
@@ -29,16 +30,29 @@ fn add(
     data: PrivateData,
 ) -> c_int {
     let added = register(|module, registered| {
-        let full_name = format!("{}.{}", module.name(), name.lossy());
-        let exists = registered
-            .settings
-            .iter()
-            .any(|known| known.full_name.eq_ignore_ascii_case(&full_name));
-        if exists || !is_identifier(&name.lossy()) {
-            return Err(format!("the setting {full_name:?} is invalid or already exists"));
+        let given = name.lossy();
+        let (name, alias) = match given.split_once('|') {
+            Some((name, alias)) if flags & UNPREFIXED != 0 => (name, Some(alias.to_owned())),
+            _ => (&*given, None),
+        };
+        let (full_name, is_valid) = match flags & UNPREFIXED {
+            0 => (format!("{}.{name}", module.name()), is_identifier(name)),
+            _ => (name.to_owned(), given.split(['.', '|']).all(is_identifier)),
+        };
+        let name = CString::new(name).expect("it is part of a C string");
+        let setting =
+            Setting { full_name, alias, default, module, name, flags, accessors, applier, data };
+        let exists = |name: &str| {
+            slotward_config::find(name).is_some()
+                || find_setting(name).is_some()
+                || registered.settings.iter().any(|known| known.is_named(name))
+        };
+        if !is_valid || setting.names().any(exists) {
+            return Err(format!(
+                "the setting {:?} is invalid or already exists",
+                setting.full_name
+            ));
         }
-        let name = name.as_c_str().to_owned();
-        let setting = Setting { full_name, default, module, name, flags, accessors, applier, data };
         registered.settings.push(Box::leak(Box::new(setting)));
         Ok(())
     });
@@ -126,11 +140,7 @@ unsafe extern "C" fn register_choice(
 extern "C" fn load(_: Context) -> c_int {
     let Some(module) = register(|module, _| Ok(module)) else { return ERR };
     let outcome = module.settings().into_iter().try_for_each(|setting| {
-        let configured = module
-            .request
-            .settings
-            .iter()
-            .rfind(|(name, _)| name.eq_ignore_ascii_case(&setting.full_name));
+        let configured = module.request.settings.iter().rfind(|(name, _)| setting.is_named(name));
         let value = configured.map_or(&setting.default, |(_, value)| value);
         setting
             .set(value)

@@ -12,7 +12,7 @@ use slotward_keyspace::{Kind, Str, ValueRef};
 use super::ffi::{ERR, OK, Out, status};
 use super::keys::{self, KeyHandle, WRITE, length};
 use super::strings::StringRef;
-use crate::fiber::with_state;
+use crate::fiber::{with_host, with_state};
 
 functions! {
     StringSet => set_string,
@@ -20,7 +20,8 @@ functions! {
     StringTruncate => resize_string,
 }
 
-/// A longer string has an allocation of its own, which stays in place until the value changes.
+/// A longer string is read in place. It has an allocation of its own, which stays there until the
+/// value changes.
 const COPIED_BYTES_MAX: usize = 32 << 10;
 /// Changes are found and logged in blocks of this size.
 const BLOCK_BYTES: usize = 64;
@@ -34,9 +35,22 @@ pub(crate) struct MappedString {
     mapped: Vec<u8>,
     /// The contents when they were last written back.
     stored: Vec<u8>,
+    /// Earlier copies of another length, which the module may still point to.
+    retired: Vec<Vec<u8>>,
 }
 
 impl MappedString {
+    /// Takes over the key's current value. Earlier pointers stay valid, and see it if it has their length.
+    fn refresh(&mut self, stored: Vec<u8>) {
+        if self.mapped.len() == stored.len() + 1 {
+            self.mapped[..stored.len()].copy_from_slice(&stored);
+        } else {
+            let mapped = [&stored, &b"\0"[..]].concat();
+            self.retired.push(std::mem::replace(&mut self.mapped, mapped));
+        }
+        self.stored = stored;
+    }
+
     /// The offsets and bytes of what has changed since the last call.
     fn take_changes(&mut self) -> Vec<(usize, Vec<u8>)> {
         let mut changes: Vec<(usize, Vec<u8>)> = Vec::new();
@@ -86,15 +100,18 @@ fn copy_string(key: KeyHandle) -> Option<Vec<u8>> {
     copy.unwrap_or(Some(Vec::new()))
 }
 
+/// The stored bytes of a long string, if a null byte can be put after them.
+fn map_in_place(key: KeyHandle) -> Option<*const [u8]> {
+    let name = key.name()?;
+    let is_long = key.inspect(|value, _| {
+        matches!(value, ValueRef::String(Str::Bytes(bytes)) if bytes.len() > COPIED_BYTES_MAX)
+    })?;
+    is_long.then(|| with_host(|host| host.terminated_string(name.bytes())))??
+}
+
 extern "C" fn map_string(key: KeyHandle, len: Out<usize>, mode: c_int) -> *const u8 {
     key.write_back();
-    let in_place = key.inspect(|value, _| match value {
-        ValueRef::String(Str::Bytes(bytes)) if bytes.len() > COPIED_BYTES_MAX => {
-            Some(ptr::from_ref(bytes))
-        }
-        _ => None,
-    });
-    if let Some(bytes) = in_place.flatten().filter(|_| mode & WRITE == 0) {
+    if let Some(bytes) = (mode & WRITE == 0).then(|| map_in_place(key)).flatten() {
         len.set(bytes.len());
         return bytes.cast();
     }
@@ -103,10 +120,7 @@ extern "C" fn map_string(key: KeyHandle, len: Out<usize>, mode: c_int) -> *const
     let Some(name) = key.name() else { return c"".as_ptr().cast() };
     with_state(|state| {
         let copy = state.mapped_strings.entry(name.bytes().to_vec()).or_default();
-        // While the value is unchanged, the module may still use a pointer that it got earlier.
-        if copy.mapped.is_empty() || copy.stored != stored {
-            *copy = MappedString { mapped: [&stored, &b"\0"[..]].concat(), stored };
-        }
+        copy.refresh(stored);
         copy.mapped.as_mut_ptr().cast_const()
     })
 }

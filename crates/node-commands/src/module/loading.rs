@@ -1,7 +1,7 @@
 //! Loads and unloads modules, and keeps the command table and the configuration in step.
 
 use slotward_config::{Config, Settings, bytes_of, text_of};
-use slotward_modules::{LoadError, LoadRequest, Module};
+use slotward_modules::{LoadError, LoadRequest, Module, Setting};
 use slotward_node::Node;
 use slotward_node::execution::command_table::CommandTable;
 use slotward_node::execution::script::module::node_situation;
@@ -15,16 +15,15 @@ fn load(
     slotward_modules::report_crashes(&settings.logfile);
     let accept = |module: &'static Module| {
         let known = module.settings();
-        if let Some(name) = own_settings
-            .iter()
-            .find(|name| !known.iter().any(|it| it.full_name.eq_ignore_ascii_case(name)))
-        {
+        let is_known = |name: &&String| known.iter().any(|setting| setting.is_named(name));
+        if let Some(name) = own_settings.iter().find(|name| !is_known(name)) {
             return Err(format!("it has no setting '{name}'"));
         }
         commands.set_modules(&[slotward_modules::loaded(), vec![module]].concat())
     };
     let module = slotward_modules::load(request, commands.registry(), &accept)?;
-    tracing::info!("Module '{}' loaded from {}", module.name(), module.request.path);
+    let thread = if module.has_own_thread() { ", on a thread of its own" } else { "" };
+    tracing::info!("Module '{}' loaded from {}{thread}", module.name(), module.request.path);
     Ok(())
 }
 
@@ -54,6 +53,10 @@ pub fn load_configured(commands: &CommandTable, config: &Config) -> anyhow::Resu
         .keys()
         .filter(|name| slotward_modules::find_setting(name).is_none())
     {
+        // Without a prefix, this is more likely a misspelled option of the server, such as its password.
+        if let Some(error) = config.unknown_option_error(name) {
+            return Err(error.clone().into());
+        }
         anyhow::ensure!(has_skipped, "unknown option '{name}': no loaded module has this setting");
         tracing::warn!("ignoring the option '{name}': no loaded module has this setting");
     }
@@ -101,10 +104,9 @@ pub(super) fn unload(node: &Node, name: &str) -> Result<(), String> {
     node.commands.set_modules(&slotward_modules::loaded())?;
     let mut config = node.config.current.lock();
     config.set_module(&module.request.path, None);
-    module
-        .settings()
-        .iter()
-        .for_each(|setting| config.set_module_setting(&setting.full_name, None));
+    for name in module.settings().into_iter().flat_map(Setting::names) {
+        config.set_module_setting(name, None);
+    }
     tracing::info!("Module '{name}' unloaded");
     Ok(())
 }

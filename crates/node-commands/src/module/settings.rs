@@ -12,24 +12,25 @@ fn all() -> impl Iterator<Item = &'static Setting> {
 
 /// The names and values that match any pattern.
 pub(crate) fn get(patterns: &[&[u8]]) -> Vec<(&'static str, Vec<u8>)> {
-    let matching = all().filter(|setting| {
-        let name = setting.full_name.as_bytes();
+    let named = all().flat_map(|setting| setting.names().map(move |name| (name, setting)));
+    let matching = named.filter(|(name, setting)| {
+        let name = name.as_bytes();
         patterns.iter().any(|pattern| {
             pattern.eq_ignore_ascii_case(name)
                 || (!setting.is_hidden() && glob_match_nocase(pattern, name))
         })
     });
-    matching.filter_map(|setting| Some((setting.full_name.as_str(), setting.get().ok()?))).collect()
+    matching.filter_map(|(name, setting)| Some((name, setting.get().ok()?))).collect()
 }
 
 /// Copies the current values into a configuration that is about to be written.
 pub(crate) fn copy_to(config: &mut Config) {
     for setting in all() {
-        let is_configured =
-            config.module_settings().contains_key(&setting.full_name.to_ascii_lowercase());
+        let is_configured = config.module_settings().keys().any(|name| setting.is_named(name));
         if let Some(value) =
             setting.get().ok().filter(|value| is_configured || *value != setting.default)
         {
+            setting.names().for_each(|name| config.set_module_setting(name, None));
             config.set_module_setting(&setting.full_name, Some(text_of(&value)));
         }
     }

@@ -129,8 +129,8 @@ fn lock_requirements(node: &Node, commands: &[(DbIndex, Args<'_>)]) -> LockRequi
         }
         let info = table.info(id);
         required.whole_keyspace |= info.exec.needs_whole_keyspace();
-        required.dynamic_slots |=
-            matches!(info.exec, Exec::Module(_)) && needs_exclusive(node, !indexes.is_empty());
+        required.dynamic_slots |= matches!(info.exec, Exec::Module(command)
+            if needs_exclusive(node, command, !indexes.is_empty()));
         required.dynamic_slots |= follows_cross_slot_rules(node, info.flags);
         required.dynamic_slots |= table.registry().may_need_more_slots(id) && !node.is_cluster();
     }

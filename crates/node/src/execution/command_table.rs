@@ -24,6 +24,7 @@ pub struct CommandTable {
     /// Versions are never freed, so that reading one costs no more than a pointer.
     current: AtomicPtr<Version>,
     capacity: usize,
+    allows_modules: bool,
     renamed: Option<CommandRenames>,
 }
 
@@ -71,6 +72,7 @@ impl CommandTable {
         Ok(CommandTable {
             current: Box::into_raw(Box::new(Version { registry, infos })).into(),
             capacity,
+            allows_modules,
             renamed,
         })
     }
@@ -85,6 +87,11 @@ impl CommandTable {
     /// Every command ID stays below this number.
     pub fn capacity(&self) -> usize {
         self.capacity
+    }
+
+    /// Whether the node has loaded a module, or may do so later.
+    pub fn allows_modules(&self) -> bool {
+        self.allows_modules
     }
 
     /// Replaces the commands of modules. Call at startup or inside the barrier.
@@ -134,7 +141,7 @@ impl CommandTable {
 
     /// Whether these logged arguments name a known command.
     pub(crate) fn is_known(&self, argv: Args<'_>) -> bool {
-        matches!(self.registry().find(argv), CommandLookup::Command(_))
+        matches!(self.find_logged(argv), CommandLookup::Command(_))
     }
 
     /// Looks up a command sent by a client.
@@ -148,7 +155,7 @@ impl CommandTable {
 
     /// Looks up a logged command, which always has its original name.
     pub fn find_logged(&self, argv: Args<'_>) -> CommandLookup {
-        self.registry().find(argv)
+        self.registry().find_logged(argv)
     }
 
     /// Whether any command has been renamed.

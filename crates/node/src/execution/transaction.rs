@@ -348,10 +348,10 @@ fn lock_requirements(
             flags = script::flags_of(node, invocation, argv, flags);
             needs.may_suspend = true;
         }
-        if matches!(info.exec, Exec::Module(_)) {
+        if let Exec::Module(command) = info.exec {
             needs.may_suspend = true;
             needs.has_exclusive_module |=
-                script::module::needs_exclusive(node, !indexes.is_empty());
+                script::module::needs_exclusive(node, command, !indexes.is_empty());
         }
         needs.may_suspend |= registry.may_need_more_slots(*id) && !is_cluster;
         needs.may_suspend |= follows_cross_slot_rules(node, flags);

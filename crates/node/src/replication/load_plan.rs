@@ -46,12 +46,14 @@ impl LoadPlan {
             }
             _ => old_bytes + expected_bytes <= ceiling,
         };
-        if may_swap {
+        // A module may keep state by key, which freeing the old value would take from the new one.
+        let must_drop = slotward_modules::has_data_types();
+        if may_swap && !must_drop {
             return LoadPlan::SWAP;
         }
         LoadPlan {
             uses_file: !has_spool_failed && has_disk_for(node, old_bytes).await,
-            old_data: OldData::DropAbove(ceiling),
+            old_data: OldData::DropAbove(if must_drop { 0 } else { ceiling }),
         }
     }
 }

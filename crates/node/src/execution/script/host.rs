@@ -112,6 +112,8 @@ pub(super) struct Session {
     pub(super) suspended_modules: Vec<ModuleCall>,
     /// The number of running commands of modules.
     pub(super) module_depth: usize,
+    /// A module's timer runs, which holds the multi-slot lock exclusively from its start.
+    pub(super) is_timer: bool,
     /// An applier holds the multi-slot lock exclusively, and waits for slots on the session's behalf.
     pub(super) caller_is_exclusive: bool,
 }
@@ -143,6 +145,7 @@ impl Session {
             sandbox: None,
             suspended_modules: Vec::new(),
             module_depth: 0,
+            is_timer: false,
             caller_is_exclusive: false,
         }
     }
@@ -512,7 +515,10 @@ impl ScriptHost<'_, '_> {
             return Err(NOT_LOCAL.into());
         }
         // A module's command cannot be undone, so its success must not depend on a lock being free.
-        if is_cluster && session.module_depth > 0 && session.locks.locked.slots().next().is_some() {
+        // A timer can wait for any slot, but another region may have the slots on different nodes.
+        let may_cross = session.is_timer && context.node.regions.gate().mode() == Mode::Off;
+        let has_slot = session.locks.locked.slots().next().is_some();
+        if is_cluster && session.module_depth > 0 && has_slot && !may_cross {
             return Err(CROSS_SLOT.into());
         }
         // Taking a free slot cannot deadlock. In a cluster, the lock also excludes slot moves.

@@ -8,10 +8,10 @@ use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 
-use slotward_commands::{CommandId, CommandLookup};
+use slotward_commands::{CommandId, CommandLookup, Flags};
 use slotward_keyspace::{Db, DbIndex, Key, ValueRef};
-use slotward_modules::{ModuleCommand, Outcome};
-use slotward_resp::{Args, OwnedArgs};
+use slotward_modules::{Host, ModuleCommand, Outcome};
+use slotward_resp::{Args, OwnedArgs, Reply};
 use slotward_types::{Slot, slot_of};
 
 use super::host::ModuleHost;
@@ -107,6 +107,41 @@ impl ModuleHost<'_, '_> {
         context.node.replication.is_propagating() && !context.admission.is_replay()
     }
 
+    /// Hands the values of a command's declared keys to the running snapshots before it starts. The
+    /// module may reach them through pointers of its own, and may hold a lock that `rdb_save` needs.
+    pub(super) fn prepare_declared_values(&mut self) {
+        if self.journal.command.row.flags.contains(Flags::READ) {
+            return;
+        }
+        for name in self.script.context.keys_of(self.journal.id, self.argv) {
+            let value = self.with_key(name, |db, key| {
+                db.holds(key.slot).then(|| db.module_value(key))??;
+                let value = db.module_value_mut(key).cloned();
+                db.mark_unchanged();
+                value
+            });
+            if let Some(value) = value {
+                value.object.detach_views();
+                self.journal.record(name, ValueChange::Read);
+                self.journal.slots.insert(slot_of(name));
+            }
+        }
+    }
+
+    /// Fails a command that has created a value whose type cannot be saved, and deletes that value. It
+    /// would make every snapshot fail.
+    pub(super) fn refuse_unsavable_values(&mut self, outcome: &mut Outcome) {
+        for name in self.journal.keys_with(ValueChange::Replaced) {
+            let checked =
+                self.with_key(&name, |db, key| Some(db.module_value(key)?.object.check_type()));
+            if let Some(Err(reason)) = checked {
+                let delete: OwnedArgs = [b"DEL", &*name].into_iter().collect();
+                let _admitted_before = self.apply(delete.as_args(), &mut Reply::default());
+                outcome.reply = Err(format!("ERR {reason}"));
+            }
+        }
+    }
+
     /// Records what the latest `Call` has done.
     pub(super) fn record_call(&mut self, id: CommandId, argv: Args<'_>, replicates: bool) {
         let context = &self.script.context;
@@ -183,8 +218,8 @@ impl ModuleHost<'_, '_> {
         }
         let unsaved = changed.iter().filter(|key| !self.log_value(key)).count();
         if unsaved > 0 && outcome.reply.is_ok() {
-            // The type cannot be saved, so only running the command again can reproduce its value.
-            if !has_request {
+            // The value cannot be saved, so only running the command again can reproduce its value.
+            if !has_request && !self.journal.command.is_timer {
                 self.journal.requested.push((self.script.context.conn.db, self.argv.into()));
             }
             self.log_request();

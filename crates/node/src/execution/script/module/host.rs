@@ -134,6 +134,15 @@ impl ModuleHost<'_, '_> {
         self.admit_key_access(&Request { flags: Flags::WRITE, ..command }).map(drop)
     }
 
+    /// Whether a command without the flag `write` runs on a replica, or in a read-only script.
+    fn is_unflagged_reader(&self) -> bool {
+        let command = self.journal.command;
+        let ScriptHost { context, session } = &self.script;
+        !command.row.is_write()
+            && !command.is_timer
+            && (session.read_only || !context.admission.role.is_master())
+    }
+
     /// An enclosing script cannot be killed after a write that it did not know of.
     fn mark_if_write(&mut self, request: &Request<'_>) -> Result<(), CallError> {
         if request.writes() && !self.as_caller().is_admitted_write {
@@ -237,10 +246,20 @@ impl Host for ModuleHost<'_, '_> {
         });
     }
 
+    fn terminated_string(&mut self, key: &[u8]) -> Option<*const [u8]> {
+        self.with_key(key, |db, key| db.terminated_string(key).map(std::ptr::from_ref))
+    }
+
     fn value(&mut self, key: &[u8], access: ValueAccess) -> Result<Option<ModuleValue>, Refusal> {
+        let mut access = access;
         if access == ValueAccess::Write {
-            self.check_write()?;
-            self.check_access(key, true)?;
+            match self.check_write() {
+                Ok(()) => self.check_access(key, true)?,
+                // Many modules open every key for writing. Redis goes by the flag alone, and so lets
+                // a command without it run where writes are refused, such as on a replica.
+                Err(_) if self.is_unflagged_reader() => access = ValueAccess::Read,
+                Err(refusal) => return Err(refusal),
+            }
         }
         let value = self.with_key(key, |db, key| {
             if access == ValueAccess::Read {

@@ -3,16 +3,17 @@
 //! A module may open keys that it has not declared, and unlike a script it cannot be undone and run
 //! again. Outside a cluster, its commands therefore hold the multi-slot lock exclusively, which
 //! lets them wait for any slot. In a cluster, they keep to the slots that are locked when they
-//! start, or to the first one that they need.
+//! start, or to the first one that they need. A timer may use any slot of the node.
 
 mod effects;
 mod host;
 mod replay;
+pub mod timers;
 
 use std::time::Duration;
 
 use slotward_commands::{CmdError, CommandId, Flags};
-use slotward_modules::{Invocation, ModuleCommand};
+use slotward_modules::{Invocation, Module, ModuleCommand};
 use slotward_node_base::platform::barrier::BarrierGuard;
 use slotward_node_base::platform::clock::Ticks;
 use slotward_resp::{Args, Reply};
@@ -36,9 +37,22 @@ const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(1);
 /// Each nested command has a stack of its own.
 const NESTING_MAX: usize = 64;
 
-/// Whether a module's command needs the multi-slot lock exclusively.
-pub(crate) fn needs_exclusive(node: &Node, has_keys: bool) -> bool {
+/// Whether a module's command may lock further slots after its start.
+fn may_wait_for_slots(node: &Node, has_keys: bool) -> bool {
     !has_keys || !node.is_cluster()
+}
+
+/// Whether a module's command needs the multi-slot lock exclusively: to wait for slots, or to stay out
+/// of its module while another callback does.
+pub(crate) fn needs_exclusive(node: &Node, command: &ModuleCommand, has_keys: bool) -> bool {
+    may_wait_for_slots(node, has_keys) || command.module.waits_for_slots()
+}
+
+/// A slow command, or the saving of a large value, must not stall this worker too.
+async fn wait_until_free(module: &'static Module) {
+    while !module.is_free_within(LOCK_WAIT_MAX) {
+        tokio::time::sleep(LOCK_RETRY_INTERVAL).await;
+    }
 }
 
 /// A module's command that has started.
@@ -60,11 +74,8 @@ pub(crate) async fn run_parked(
     let Exec::Module(command) = info.exec else {
         unreachable!("Wait::Module requires a module's command")
     };
-    // A slow command, or the saving of a large value, must not stall this worker too.
-    while !command.module.is_free_within(LOCK_WAIT_MAX) {
-        tokio::time::sleep(LOCK_RETRY_INTERVAL).await;
-    }
-    let exclusive = needs_exclusive(node, !slots.is_empty());
+    wait_until_free(command.module).await;
+    let exclusive = needs_exclusive(node, command, !slots.is_empty());
     let acquire = acquire_locks(worker, slots, exclusive);
     let (barrier_guard, locks) =
         match or_busy(node, (!exclusive).then_some(slots), info.flags, acquire).await {
@@ -102,19 +113,7 @@ pub(crate) async fn run_locked(
     let saved = SavedConnState::begin(&mut context, ready);
     context.effects.set_scripted(false);
     let mut reply = Reply::new(Vec::new(), context.reply.protocol());
-    let outcome = loop {
-        let mut host = ScriptHost { context: &mut batch.context(), session: &mut session };
-        match host.run_module(id, argv, &mut reply) {
-            Err(CallError::WouldBlock) => {}
-            outcome => break outcome,
-        }
-        // The worker's other connections use its barrier flag meanwhile.
-        session.locks.long_guard.get_or_insert_with(|| node.barrier.long_guard());
-        *barrier_guard = None;
-        let invalidations = node.tracking.take_pending();
-        wait(batch, &mut session).await;
-        slotward_node_base::services::tracking::restore_pending(invalidations);
-    };
+    let outcome = run_to_end(batch, &mut session, id, argv, &mut reply, barrier_guard).await;
 
     let mut context = batch.context();
     let start = context.reply.len();
@@ -133,6 +132,31 @@ pub(crate) async fn run_locked(
     session.locks
 }
 
+/// Starts or continues a command, and waits for whatever it needs.
+async fn run_to_end(
+    batch: &mut Batch<'_>,
+    session: &mut Session,
+    id: CommandId,
+    argv: Args<'_>,
+    reply: &mut Reply,
+    barrier_guard: &mut Option<BarrierGuard<'_>>,
+) -> Result<(), CallError> {
+    let node = &batch.worker.node;
+    loop {
+        let mut host = ScriptHost { context: &mut batch.context(), session };
+        match host.run_module(id, argv, reply) {
+            Err(CallError::WouldBlock) => {}
+            outcome => return outcome,
+        }
+        // The worker's other connections use its barrier flag meanwhile.
+        session.locks.long_guard.get_or_insert_with(|| node.barrier.long_guard());
+        *barrier_guard = None;
+        let invalidations = node.tracking.take_pending();
+        wait(batch, session).await;
+        slotward_node_base::services::tracking::restore_pending(invalidations);
+    }
+}
+
 impl ScriptHost<'_, '_> {
     /// Starts a module's command, or continues it after [`CallError::WouldBlock`].
     pub(super) fn run_module(
@@ -142,15 +166,21 @@ impl ScriptHost<'_, '_> {
         reply: &mut Reply,
     ) -> Result<(), CallError> {
         // Nested commands are suspended from the inside out, and continued from the outside in.
-        let mut call = match self.session.suspended_modules.pop() {
+        let suspended = self.session.suspended_modules.pop();
+        let is_new = suspended.is_none();
+        let mut call = match suspended {
             Some(call) => call,
             None => self.start_module(id, argv, reply)?,
         };
         self.session.module_depth += 1;
         let script = ScriptHost { context: self.context, session: self.session };
         let mut host = ModuleHost { script, journal: &mut call.journal, argv };
-        let outcome = call.invocation.resume(&mut host);
-        if let Some(outcome) = &outcome {
+        if is_new {
+            host.prepare_declared_values();
+        }
+        let mut outcome = call.invocation.resume(&mut host);
+        if let Some(outcome) = &mut outcome {
+            host.refuse_unsavable_values(outcome);
             host.finish(outcome);
         }
         self.session.module_depth -= 1;
@@ -167,7 +197,7 @@ impl ScriptHost<'_, '_> {
             self.context.worker.stats.on_error(String::from_utf8_lossy(text).trim_end());
         }
         // The applier counts its own commands.
-        if !self.context.admission.is_replay() {
+        if !self.context.admission.is_replay() && !call.journal.command.is_timer {
             *self.context.last_tick = call.started_at;
             self.context.with_reply(reply).record_stats(call.id, start, error.is_some(), argv);
         }
@@ -185,7 +215,7 @@ impl ScriptHost<'_, '_> {
             unreachable!("not a module's command")
         };
         self.check_module(id, command, argv)?;
-        if !node.is_cluster() && !self.context.admission.is_replay() {
+        if needs_exclusive(node, command, true) && !self.context.admission.is_replay() {
             self.lock_exclusively()?;
         }
         let context = &mut *self.context;

@@ -36,7 +36,7 @@ impl ModuleReplay {
     }
 
     /// Runs a command. If `effects` then needs more slots, the command is suspended: lock them, and
-    /// call again. That happens only if it [needs the multi-slot lock](super::needs_exclusive).
+    /// call again. That happens only if it [may wait for slots](super::may_wait_for_slots).
     pub(crate) fn run(
         &mut self,
         worker: &Rc<Worker>,
@@ -61,7 +61,7 @@ impl ModuleReplay {
         };
         let session = &mut self.session;
         session.caller_is_exclusive =
-            super::needs_exclusive(&worker.node, !context.keys_of(id, argv).is_empty());
+            super::may_wait_for_slots(&worker.node, !context.keys_of(id, argv).is_empty());
         let mut reply = Reply::default();
         std::mem::swap(locked, &mut session.locks.locked);
         let outcome =
