@@ -52,6 +52,8 @@ pub(super) struct S3Config {
     /// Whether to use the FIPS endpoint of AWS, and the one that also has IPv6.
     pub(super) uses_fips: bool,
     pub(super) uses_dual_stack: bool,
+    /// Whether a setting gives the URL of STS.
+    pub(super) has_sts_url: bool,
     /// Path-style or virtual-hosted addressing, if configured.
     pub(super) style: Option<UrlStyle>,
     /// A CA bundle to trust instead of the system's.
@@ -80,6 +82,24 @@ impl S3Config {
         format!("{service}{}", if self.uses_dual_stack { ".dualstack" } else { "" })
     }
 
+    /// The FIPS or dual-stack endpoint of STS. The library finds all others by itself.
+    pub(super) fn sts_url(&self) -> Option<String> {
+        if self.has_sts_url || !(self.uses_fips || self.uses_dual_stack) {
+            return None;
+        }
+        let region = &self.region;
+        let (plain, dual_stack) = match region.split('-').next() {
+            Some("cn") => ("amazonaws.com.cn", "api.amazonwebservices.com.cn"),
+            Some("eusc") => ("amazonaws.eu", "api.amazonwebservices.eu"),
+            _ => ("amazonaws.com", "api.aws"),
+        };
+        // The usual endpoints of GovCloud are its FIPS endpoints.
+        let is_usual = region.starts_with("us-gov-") && !self.uses_dual_stack;
+        let service = if self.uses_fips && !is_usual { "sts-fips" } else { "sts" };
+        let domain = if self.uses_dual_stack { dual_stack } else { plain };
+        Some(format!("https://{service}.{region}.{domain}"))
+    }
+
     pub(super) fn resolve_in(
         options: &StoreOptions,
         environment: &Environment<'_>,
@@ -104,6 +124,9 @@ impl S3Config {
             None if ignore_endpoints => None,
             None => configured(),
         };
+        let sts_url = first_var(&["AWS_ENDPOINT_URL_STS", "AWS_ENDPOINT_URL"])
+            .or_else(|| profile.service_setting("sts", "endpoint_url"))
+            .or_else(|| profile.get("endpoint_url"));
         let region = options.s3_region.clone().filter(|region| !region.is_empty());
         let region = region
             .or_else(|| first_var(&["AWS_REGION", "AWS_DEFAULT_REGION"]))
@@ -122,6 +145,7 @@ impl S3Config {
             source: chain.select(options.s3_credentials, &profile)?,
             uses_fips: is_set("use_fips_endpoint"),
             uses_dual_stack: is_set("use_dualstack_endpoint"),
+            has_sts_url: sts_url.is_some() && !ignore_endpoints,
             style,
             ca_bundle: ca_bundle.map(PathBuf::from),
         })
@@ -157,7 +181,7 @@ mod tests {
         [profile onto-own]\nrole_arn=n\nsource_profile=own\n\
         [profile chain]\nrole_arn=c\nsource_profile=middle\n\
         [profile middle]\nrole_arn=p\nsource_profile=process\n\
-        [profile process]\ncredential_process=run\n\
+        [profile process]\ncredential_process=run 'a b'\n  --c=d\n\
         [profile ec2]\nrole_arn=e\ncredential_source=Ec2InstanceMetadata\n\
         [profile sso]\nsso_session=s\n\
         [profile loop]\nrole_arn=l\nsource_profile=loop\n\
@@ -191,7 +215,7 @@ mod tests {
             Source::Role(role, source) => format!("{} by {}", role.arn, describe(source)),
             Source::WebIdentity(role, file) => format!("{} by {file}", role.arn),
             Source::SingleSignOn { profile } => format!("sso {profile}"),
-            Source::Process { command } => format!("process {command}"),
+            Source::Process { argv } => format!("process {}", argv.join(",")),
             Source::Container(container) => container.url.clone(),
             Source::Instance => "instance".to_owned(),
             Source::InstanceIfPresent => "instance?".to_owned(),
@@ -207,7 +231,7 @@ mod tests {
         for (variables, want) in [
             (web.to_vec(), "w by /t"),
             ([&web[..], &[profile("own")]].concat(), "o by oa os -"),
-            (vec![profile("chain")], "c by p by process run"),
+            (vec![profile("chain")], "c by p by process run,a b,--c=d"),
             (vec![profile("onto-own")], "n by oa os -"),
             (vec![profile("ec2")], "e by instance"),
             (vec![profile("sso")], "sso sso"),
@@ -223,6 +247,29 @@ mod tests {
             let found =
                 resolved(&StoreOptions::default(), &variables).unwrap_or_else(|error| error);
             assert!(found.contains(want), "{variables:?}: {found}");
+        }
+    }
+
+    /// The expected URLs are botocore's.
+    #[test]
+    fn sts_has_fips_and_dual_stack_endpoints() {
+        for (region, uses_fips, uses_dual_stack, want) in [
+            ("us-east-1", false, false, None),
+            ("us-east-1", true, false, Some("https://sts-fips.us-east-1.amazonaws.com")),
+            ("eu-west-1", false, true, Some("https://sts.eu-west-1.api.aws")),
+            ("us-gov-west-1", true, false, Some("https://sts.us-gov-west-1.amazonaws.com")),
+            ("us-gov-west-1", true, true, Some("https://sts-fips.us-gov-west-1.api.aws")),
+            (
+                "cn-north-1",
+                false,
+                true,
+                Some("https://sts.cn-north-1.api.amazonwebservices.com.cn"),
+            ),
+        ] {
+            let region = region.to_owned();
+            let config = S3Config { region, uses_fips, uses_dual_stack, ..S3Config::default() };
+            assert_eq!(config.sts_url().as_deref(), want);
+            assert_eq!(S3Config { has_sts_url: true, ..config }.sts_url(), None);
         }
     }
 

@@ -7,6 +7,7 @@ use clap::ValueEnum;
 use ureq::http::Uri;
 
 use super::access::{Environment, Keys};
+use super::process::split_command;
 use super::profile::{Profile, Profiles};
 
 /// The addresses of the credential services of ECS and EKS.
@@ -38,7 +39,7 @@ pub(super) enum Source {
         profile: String,
     },
     Process {
-        command: String,
+        argv: Vec<String>,
     },
     Container(Container),
     Instance,
@@ -152,7 +153,7 @@ impl Chain<'_> {
             return Ok(Some(Source::Keys(keys)));
         }
         if let Some(command) = profile.get("credential_process") {
-            return Ok(Some(Source::Process { command }));
+            return Ok(Some(Source::Process { argv: split_command(&command)? }));
         }
         refuse_setting(profile, "login_session").map(|()| None)
     }

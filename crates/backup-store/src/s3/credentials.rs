@@ -89,20 +89,21 @@ impl CredentialCache {
     }
 
     fn load(&self, agent: &Agent, has_keys: bool) -> anyhow::Result<(Option<Keys>, Option<i64>)> {
-        let S3Config { source, region, .. } = S3Config::resolve(&self.options)?;
-        let fetch = |source, timeout| fetch(source, &region, agent, timeout);
-        let issued = match &source {
+        let config = S3Config::resolve(&self.options)?;
+        let source = &config.source;
+        let fetch = |timeout| fetch(source, &config, agent, timeout);
+        let issued = match source {
             Source::Anonymous => return Ok((None, None)),
-            Source::InstanceIfPresent if !has_keys => match fetch(&source, PROBE_TIMEOUT) {
+            Source::InstanceIfPresent if !has_keys => match fetch(PROBE_TIMEOUT) {
                 Ok(issued) => issued,
                 Err(_) => return Ok((None, None)),
             },
             _ => {
-                let mut issued = fetch(&source, TIMEOUT);
+                let mut issued = fetch(TIMEOUT);
                 for delay in START_DELAYS {
                     if issued.is_err() && !has_keys {
                         std::thread::sleep(delay);
-                        issued = fetch(&source, TIMEOUT);
+                        issued = fetch(TIMEOUT);
                     }
                 }
                 issued?
@@ -125,13 +126,14 @@ impl CredentialCache {
 /// the AWS SDKs', and for a profile's role it ignores the configured STS endpoint.
 fn fetch(
     source: &Source,
-    region: &str,
+    config: &S3Config,
     agent: &Agent,
     timeout: Duration,
 ) -> anyhow::Result<Credential> {
     let bypass_proxy =
         matches!(source, Source::Container(_) | Source::Instance | Source::InstanceIfPresent);
-    let host = BlockingIo { agent: agent.clone(), timeout, bypass_proxy };
+    let argv = if let Source::Process { argv } = source { argv.clone() } else { Vec::new() };
+    let host = BlockingIo { agent: agent.clone(), timeout, bypass_proxy, argv };
     let context = Context::new()
         .with_env(OsEnv)
         .with_file_read(host.clone())
@@ -143,15 +145,18 @@ fn fetch(
         Source::Anonymous => anyhow::bail!("there are no credentials"),
         Source::Keys(keys) => return Ok(keys.to_credential()),
         Source::Role(role, source) => {
-            let keys = fetch(source, region, agent, timeout)?;
+            let keys = fetch(source, config, agent, timeout)?;
             sent_token = keys.session_token.clone().filter(|token| !token.is_empty());
-            ("role_arn", assume_role(role, &keys, region, &context))
+            ("role_arn", assume_role(role, &keys, config, &context))
         }
         Source::WebIdentity(role, token_file) => {
             let mut provider = WebIdentity::with_config(role.arn.clone(), token_file.into())
                 .with_role_session_name(role.session_name.clone())
-                .with_region(region.to_owned())
+                .with_region(config.region.clone())
                 .with_regional_sts_endpoint();
+            if let Some(url) = config.sts_url() {
+                provider = provider.with_sts_endpoint(url);
+            }
             if let Some(seconds) = role.duration_s {
                 provider = provider.with_duration_seconds(seconds);
             }
@@ -160,8 +165,10 @@ fn fetch(
         Source::SingleSignOn { profile } => {
             ("single sign-on", Box::new(SSOCredentialProvider::new().with_profile(profile)))
         }
-        Source::Process { command } => {
-            ("credential_process", Box::new(ProcessCredentialProvider::new().with_command(command)))
+        // The library splits a command by other rules, so it only gets a name for the one in `host`.
+        Source::Process { .. } => {
+            let name = "credential_process";
+            (name, Box::new(ProcessCredentialProvider::new().with_command(name)))
         }
         Source::Container(container) => {
             let mut provider = ECSCredentialProvider::new().with_endpoint(&container.url);
@@ -189,7 +196,8 @@ fn fetch(
 
 type Provider = Box<dyn ProvideCredentialDyn<Credential = Credential>>;
 
-fn assume_role(role: &Role, keys: &Credential, region: &str, context: &Context) -> Provider {
+fn assume_role(role: &Role, keys: &Credential, config: &S3Config, context: &Context) -> Provider {
+    let region = &config.region;
     let mut own = StaticCredentialProvider::new(&keys.access_key_id, &keys.secret_access_key);
     if let Some(token) = &keys.session_token {
         own = own.with_session_token(token);
@@ -199,6 +207,9 @@ fn assume_role(role: &Role, keys: &Credential, region: &str, context: &Context) 
         .with_role_session_name(role.session_name.clone())
         .with_region(region.to_owned())
         .with_regional_sts_endpoint();
+    if let Some(url) = config.sts_url() {
+        provider = provider.with_sts_endpoint(url);
+    }
     if let Some(id) = &role.external_id {
         provider = provider.with_external_id(id.clone());
     }
@@ -215,6 +226,8 @@ struct BlockingIo {
     timeout: Duration,
     /// Requests to a metadata service must not go through a proxy.
     bypass_proxy: bool,
+    /// The only command that is run.
+    argv: Vec<String>,
 }
 
 impl FileRead for BlockingIo {
@@ -238,9 +251,13 @@ impl HttpSend for BlockingIo {
 impl CommandExecute for BlockingIo {
     async fn command_execute<'a>(
         &'a self,
-        program: &'a str,
-        args: &'a [&'a str],
+        _name: &'a str,
+        _args: &'a [&'a str],
     ) -> Result<CommandOutput, Error> {
+        let (program, args) = self
+            .argv
+            .split_first()
+            .ok_or_else(|| Error::unexpected("there is no command to run"))?;
         let output = Command::new(program).args(args).stdin(Stdio::null()).output();
         let output =
             output.map_err(|error| Error::unexpected(format!("cannot run {program}: {error}")))?;

@@ -7,6 +7,7 @@ mod credentials;
 mod delete;
 mod download;
 mod location;
+mod process;
 mod profile;
 mod proxy;
 mod response;

@@ -8,6 +8,8 @@ use anyhow::{Context, bail};
 
 use super::access::{Environment, Keys};
 
+const COMMAND: &str = "credential_process";
+
 /// The sections of an INI file, with their settings.
 type Sections = BTreeMap<String, BTreeMap<String, String>>;
 
@@ -94,7 +96,11 @@ impl Profile {
 
     /// Returns an S3-specific setting.
     pub(super) fn s3_setting(&self, name: &str) -> Option<String> {
-        let name = format!("s3.{name}");
+        self.service_setting("s3", name)
+    }
+
+    pub(super) fn service_setting(&self, service: &str, name: &str) -> Option<String> {
+        let name = format!("{service}.{name}");
         self.services.get(&name).cloned().or_else(|| self.get(&name))
     }
 
@@ -114,17 +120,25 @@ impl Profile {
 }
 
 /// Parses an INI file. Lines indented below a name without a value are nested under it:
-/// `s3.region`.
+/// `s3.region`. Those indented below `credential_process` continue its value.
 fn sections(text: &str) -> Sections {
     let mut resolved = Sections::new();
     let mut section = String::new();
     let mut parent = String::new();
+    let mut command_indent = None;
     for line in text.trim_start_matches('\u{feff}').lines() {
-        let is_indented = line.starts_with([' ', '\t']);
+        let indent = line.len() - line.trim_start().len();
+        let is_indented = indent > 0;
         let line = line.trim();
         if line.is_empty() || line.starts_with(['#', ';']) {
             continue;
         }
+        if command_indent.is_some_and(|outer| indent > outer) {
+            let settings = resolved.entry(section.clone()).or_default();
+            settings.entry(COMMAND.to_owned()).or_default().push_str(&format!("\n{line}"));
+            continue;
+        }
+        command_indent = None;
         if let Some(name) = line.strip_prefix('[').and_then(|line| line.split(']').next()) {
             let words: Vec<&str> = name.split(['"', '\'', ' ', '\t']).collect();
             section = words.into_iter().filter(|w| !w.is_empty()).collect::<Vec<_>>().join(" ");
@@ -134,7 +148,7 @@ fn sections(text: &str) -> Sections {
         }
         let Some((name, value)) = line.split_once(['=', ':']) else { continue };
         let comment = [" #", " ;", "\t#", "\t;"].iter().filter_map(|mark| value.find(mark)).min();
-        let comment = comment.filter(|_| name.trim() != "credential_process");
+        let comment = comment.filter(|_| name.trim() != COMMAND);
         let value = value[..comment.unwrap_or(value.len())].trim().to_owned();
         let mut name = name.trim().to_lowercase();
         if is_indented && !parent.is_empty() {
@@ -142,6 +156,7 @@ fn sections(text: &str) -> Sections {
         } else {
             parent = if value.is_empty() { name.clone() } else { String::new() };
         }
+        command_indent = (name == COMMAND).then_some(indent);
         resolved.entry(section.clone()).or_default().insert(name, value);
     }
     resolved
