@@ -31,7 +31,7 @@ FROM debian:bookworm-slim
 # hadolint ignore=DL3008
 RUN groupadd -r -g 999 redis && useradd -r -g redis -u 999 redis \
     && apt-get update \
-    && apt-get install -y --no-install-recommends openssl redis-tools \
+    && apt-get install -y --no-install-recommends ca-certificates openssl redis-tools \
     && rm -rf /var/lib/apt/lists/* \
     && mkdir /data && chown redis:redis /data
 COPY --from=build /usr/local/bin/slotward /usr/local/bin/slotward

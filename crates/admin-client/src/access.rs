@@ -11,6 +11,7 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use clap::Args;
 use parking_lot::Mutex;
+use slotward_client::cluster::{has_host_names, use_preferred_endpoints};
 use slotward_config::{bytes_of, text_of};
 use slotward_resp::info::{field, subfield};
 use slotward_resp::{ErrorCode, KnownError};
@@ -77,6 +78,9 @@ pub struct Access {
     /// The nodes with slots at the last [`Access::set_members`].
     #[arg(skip)]
     members: Arc<Mutex<Vec<String>>>,
+    /// The seeds that the user has given, whatever [`Access::with_seeds`] has set since.
+    #[arg(skip)]
+    first_seeds: Vec<String>,
 }
 
 /// The nodes that hold the same slots.
@@ -203,8 +207,11 @@ impl Access {
     /// Returns a copy that has read the certificates and the password file. Call once.
     pub fn load(&self) -> anyhow::Result<Access> {
         self.tls.apply()?;
+        if let Some(tls) = self.tls.verifying_client() {
+            self.cluster.iter().for_each(|seed| tls.accept_name(host_port::host(seed)));
+        }
         let password = self.password_file.as_deref().map(read_secret).transpose()?;
-        Ok(self.with_password(password.as_deref()))
+        Ok(Access { first_seeds: self.cluster.clone(), ..self.with_password(password.as_deref()) })
     }
 
     /// The TLS options, for connections without a login.
@@ -222,8 +229,9 @@ impl Access {
         self.tls.is_enabled()
     }
 
-    /// The TLS settings for async clients.
+    /// The TLS settings for async clients. May block, to ask a seed for the nodes' host names.
     pub fn security(&self) -> slotward_client::Security {
+        self.learn_host_names(REPLY_TIMEOUT);
         self.tls.security()
     }
 
@@ -272,9 +280,53 @@ impl Access {
         address: &str,
         timeout: Duration,
     ) -> Result<Client, ClientError> {
-        let mut client = self.tls.connect(address, timeout)?;
+        let mut client = self.connect_without_login(address, timeout)?;
         self.log_in(&mut client)?;
         Ok(client)
+    }
+
+    /// Connects to a node or a sentinel.
+    pub fn connect_without_login(
+        &self,
+        address: &str,
+        timeout: Duration,
+    ) -> Result<Client, ClientError> {
+        let client = match self.tls.connect(address, timeout) {
+            Err(ClientError::Unreachable(_, error)) if slotward_tls::is_name_mismatch(&error) => {
+                self.learn_host_names(timeout);
+                self.tls.connect(address, timeout)
+            }
+            outcome => outcome,
+        }?;
+        // The other nodes may list this one by its IP address.
+        if let Some(tls) = self.tls.verifying_client() {
+            tls.accept_name(host_port::host(address));
+        }
+        Ok(client)
+    }
+
+    /// Asks a seed for the names in the other nodes' certificates, if those are verified. A failure
+    /// shows when such a node is connected to.
+    fn learn_host_names(&self, timeout: Duration) {
+        let ask = |seed: &String| {
+            let mut client = self.tls.connect(seed, timeout).ok()?;
+            self.log_in(&mut client).ok()?;
+            client.text(&["CLUSTER", "NODES"]).ok()
+        };
+        if self.tls.verifying_client().is_some()
+            && let Some(text) = self.first_seeds.iter().chain(&self.cluster).find_map(ask)
+        {
+            self.parse_nodes_from("", &text);
+        }
+    }
+
+    /// Like [`parse_nodes_from`], and accepts the announced host names in certificates.
+    fn parse_nodes_from(&self, address: &str, text: &str) -> Vec<NodeLine> {
+        let lines = parse_nodes_from(address, text);
+        if let Some(tls) = self.tls.verifying_client() {
+            lines.iter().for_each(|line| tls.accept_name(&line.hostname));
+        }
+        lines
     }
 
     /// Authenticates if credentials are configured.
@@ -351,7 +403,7 @@ impl Access {
     /// Returns the cluster's nodes as reported by the first reachable node.
     pub fn nodes(&self) -> anyhow::Result<Vec<NodeLine>> {
         let (mut client, address) = self.connect_any()?;
-        let lines = parse_nodes_from(&address, &client.text(&["CLUSTER", "NODES"])?);
+        let lines = self.parse_nodes_from(&address, &client.text(&["CLUSTER", "NODES"])?);
         *self.known.lock() = lines.iter().map(|line| line.address.clone()).collect();
         Ok(lines)
     }
@@ -387,7 +439,13 @@ impl Access {
     pub fn topology_at(&self, client: &mut Client, address: String) -> anyhow::Result<Topology> {
         let found = match client.text(&["CLUSTER", "NODES"]) {
             Ok(text) => {
-                let lines = parse_nodes_from(&address, &text);
+                let mut lines = self.parse_nodes_from(&address, &text);
+                if has_host_names(&lines) {
+                    match client.call(&["CLUSTER", "SLOTS"]) {
+                        Err(ClientError::ErrorReply(..)) => {}
+                        slots => use_preferred_endpoints(&mut lines, &slots?),
+                    }
+                }
                 let mut cluster = cluster_topology(&lines);
                 let empty = lines.iter().filter(|line| {
                     line.has_flag("master") && !line.has_flag("fail") && line.slots.is_empty()

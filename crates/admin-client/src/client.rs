@@ -185,6 +185,11 @@ impl TlsOptions {
         Ok(())
     }
 
+    /// The TLS client, if certificates must have a name of the server.
+    pub(crate) fn verifying_client(&self) -> Option<&TlsClient> {
+        self.client.get().filter(|client| client.verifies_host())
+    }
+
     /// The TLS settings for async clients.
     pub(crate) fn security(&self) -> slotward_client::Security {
         match self.client.get() {

@@ -29,5 +29,5 @@ pub use roots::system_roots;
 pub use rustls::{ClientConfig, ServerConfig};
 pub use session::Session;
 pub use socket::TlsSocket;
-pub use tool::{TlsClient, TlsClientOptions};
+pub use tool::{TlsClient, TlsClientOptions, is_name_mismatch};
 pub use wire::{Wire, accept, accept_member, connect};

@@ -39,9 +39,19 @@ pub struct TlsClientOptions<'a> {
 pub struct TlsClient {
     config: Arc<ClientConfig>,
     server_name: Option<String>,
+    host_check: HostCheck,
 }
 
-/// Loads the configured CAs, or else the system's.
+/// Whether a handshake has failed only because the certificate has another name.
+pub fn is_name_mismatch(error: &io::Error) -> bool {
+    use rustls::CertificateError::{NotValidForName, NotValidForNameContext};
+    matches!(
+        error.get_ref().and_then(|cause| cause.downcast_ref()),
+        Some(rustls::Error::InvalidCertificate(NotValidForName | NotValidForNameContext { .. }))
+    )
+}
+
+/// Loads the configured CAs, or else the system's, or else the built-in ones.
 fn trust(
     provider: &CryptoProvider,
     options: &TlsClientOptions<'_>,
@@ -50,24 +60,24 @@ fn trust(
     let (anchors, is_public) = match anchors(provider, options.ca_file, options.ca_dir)? {
         Some(anchors) => (anchors.clone(), is_public(anchors.certificates())),
         None => {
+            // A minimal container image has none.
             let roots = system_roots();
-            if roots.is_empty() {
-                let why = "the system has no CA certificates: TLS needs --cacert or --cacertdir \
-                           to verify the server, or --insecure";
-                return Err(TlsError(why.to_owned()));
-            }
-            (Arc::new(Anchors::new(roots, provider)?), true)
+            let anchors = match roots.is_empty() {
+                true => Anchors::built_in(provider),
+                false => Anchors::new(roots, provider)?,
+            };
+            (Arc::new(anchors), true)
         }
     };
     let verifies_host = options.verify_hostname.unwrap_or(is_public);
-    Ok((anchors, if verifies_host { HostCheck::On } else { HostCheck::Off }))
+    Ok((anchors, if verifies_host { HostCheck::On(Arc::default()) } else { HostCheck::Off }))
 }
 
 impl TlsClient {
     /// Reads the files.
     ///
     /// # Errors
-    /// If a file is missing or invalid, or there is no CA to trust.
+    /// If a file is missing or invalid.
     pub fn new(options: &TlsClientOptions<'_>) -> Result<TlsClient, TlsError> {
         let provider = Arc::new(suites::provider());
         let client_cert =
@@ -77,9 +87,29 @@ impl TlsClient {
             false => trust(&provider, options).map(|(anchors, check)| (Some(anchors), check))?,
         };
         Ok(TlsClient {
-            config: client(&provider, rustls::DEFAULT_VERSIONS, client_cert, anchors, host_check)?,
+            config: client(
+                &provider,
+                rustls::DEFAULT_VERSIONS,
+                client_cert,
+                anchors,
+                host_check.clone(),
+            )?,
+            host_check,
             server_name: Some(options.server_name.to_owned()).filter(|name| !name.is_empty()),
         })
+    }
+
+    /// Whether certificates must have a name of the server.
+    pub fn verifies_host(&self) -> bool {
+        matches!(self.host_check, HostCheck::On(_))
+    }
+
+    /// Also accepts a certificate for this host name from a server that is reached by its IP address.
+    /// The name must belong to the same deployment. Applies to all clones.
+    pub fn accept_name(&self, name: &str) {
+        if let HostCheck::On(known) = &self.host_check {
+            known.add(name);
+        }
     }
 
     fn name_of<'a>(&'a self, host: &'a str) -> &'a str {

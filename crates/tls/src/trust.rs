@@ -6,7 +6,7 @@
 //! signed by a trusted certificate, and the latter if trusted directly. As in Redis, servers do
 //! not verify host names: they accept any certificate from a trusted CA. Tools can verify them.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{WebPkiServerVerifier, verify_server_name};
@@ -44,6 +44,13 @@ impl Anchors {
         }
         let algorithms = provider.signature_verification_algorithms;
         Ok(Anchors { certificates, roots: Arc::new(roots), algorithms })
+    }
+
+    /// Mozilla's list of public CAs, as of this build.
+    pub(crate) fn built_in(provider: &CryptoProvider) -> Anchors {
+        let roots = RootCertStore { roots: webpki_roots::TLS_SERVER_ROOTS.to_vec() };
+        let algorithms = provider.signature_verification_algorithms;
+        Anchors { certificates: Vec::new(), roots: Arc::new(roots), algorithms }
     }
 
     /// The trusted certificates.
@@ -227,10 +234,35 @@ impl ClientCertVerifier for ClientVerifier {
 }
 
 /// Whether a server's certificate must be valid for the name that was connected to.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone)]
 pub(crate) enum HostCheck {
     Off,
-    On,
+    On(Arc<KnownNames>),
+}
+
+/// The host names of one deployment. Its nodes are often listed by IP address, while their certificates
+/// have only names. Any of these is then accepted: each was given by the user, or by a verified node.
+#[derive(Debug, Default)]
+pub(crate) struct KnownNames(Mutex<Vec<ServerName<'static>>>);
+
+impl KnownNames {
+    pub(crate) fn add(&self, name: &str) {
+        let mut names = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Ok(name @ ServerName::DnsName(_)) = ServerName::try_from(name.to_owned())
+            && !names.contains(&name)
+        {
+            names.push(name);
+        }
+    }
+
+    fn check(&self, presented: &CertificateDer<'_>, host: &ServerName<'_>) -> Result<(), Error> {
+        check_host(presented, host).or_else(|error| {
+            let names = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+            let has_known_name = matches!(host, ServerName::IpAddress(_))
+                && names.iter().any(|name| check_host(presented, name).is_ok());
+            if has_known_name { Ok(()) } else { Err(error) }
+        })
+    }
 }
 
 /// As in curl, the common name counts only if no alternative name is a host name or an IP address.
@@ -303,8 +335,8 @@ impl ServerCertVerifier for ServerVerifier {
             )) => {}
             Err(error) => return Err(error),
         }
-        if self.host_check == HostCheck::On {
-            check_host(end_entity, server_name)?;
+        if let HostCheck::On(known) = &self.host_check {
+            known.check(end_entity, server_name)?;
         }
         Ok(ServerCertVerified::assertion())
     }

@@ -2,10 +2,10 @@
 
 use std::io;
 
-use slotward_client::cluster::{Redirect, with_host};
+use slotward_client::cluster::{Redirect, has_host_names, use_preferred_endpoints, with_host};
 use slotward_resp::info::field;
 use slotward_resp::{ErrorCode, Value, encode_command};
-use slotward_topology::cluster_nodes;
+use slotward_topology::cluster_nodes::{self, NodeLine};
 use slotward_types::{Slot, tag_of};
 
 use crate::Error;
@@ -65,7 +65,9 @@ async fn cluster_layout(link: &mut Link, address: &str) -> Result<Layout, Error>
         Value::Error(text) => {
             probe_masters(link, address).await.map_err(broken)?.ok_or(Error::Reply(text))?
         }
-        reply => cluster_nodes::parse(reply.as_str().unwrap_or_default())
+        reply => preferred_nodes(link, reply.as_str().unwrap_or_default())
+            .await
+            .map_err(broken)?
             .into_iter()
             .filter(|line| line.has_flag("master") && !line.slots.is_empty())
             .map(|line| Master { address: with_host(&line.address, address), slots: line.slots })
@@ -73,6 +75,15 @@ async fn cluster_layout(link: &mut Link, address: &str) -> Result<Layout, Error>
     };
     masters.sort();
     Ok(Layout { is_cluster: true, masters })
+}
+
+/// Parses this node's reply to `CLUSTER NODES`, with the addresses that it wants clients to use.
+async fn preferred_nodes(link: &mut Link, text: &str) -> io::Result<Vec<NodeLine>> {
+    let mut nodes = cluster_nodes::parse(text);
+    if has_host_names(&nodes) {
+        use_preferred_endpoints(&mut nodes, &link.request(&["CLUSTER", "SLOTS"]).await?);
+    }
+    Ok(nodes)
 }
 
 /// Derives the slot owners from redirects, for a user who may read keys but not the topology. Returns

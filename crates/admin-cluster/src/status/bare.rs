@@ -17,7 +17,7 @@ pub(super) fn document(access: &Access) -> anyhow::Result<Value> {
         // The topology leaves out replicas that have failed.
         let lines = access.nodes()?;
         for shard in &mut topology.shards {
-            let master = lines.iter().filter(|line| line.address == shard.master);
+            let master = lines.iter().filter(|line| line.has_address(&shard.master));
             let replicas = master.flat_map(|master| master.replicas(&lines));
             shard.replicas = replicas.map(|line| line.address.clone()).collect();
         }

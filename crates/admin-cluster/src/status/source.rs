@@ -68,7 +68,7 @@ impl SentinelOptions {
 
     /// Connects to a sentinel.
     pub(crate) fn connect(&self, access: &Access, address: &str) -> anyhow::Result<Client> {
-        let mut client = access.tls().connect(address, CALL_TIMEOUT)?;
+        let mut client = access.connect_without_login(address, CALL_TIMEOUT)?;
         if matches!(client.call(&["PING"]), Err(error) if error.has_code(ErrorCode::NoAuth)) {
             self.source(access).log_in(&mut client)?;
         }
@@ -267,7 +267,7 @@ impl Source {
         sentinel_command: &[&str],
         node_command: &[&str],
     ) -> Result<String, ClientError> {
-        let mut client = self.access.tls().connect(address, timeout)?;
+        let mut client = self.access.connect_without_login(address, timeout)?;
         let mut reply = client.text(sentinel_command);
         if matches!(&reply, Err(error) if error.has_code(ErrorCode::NoAuth)) {
             self.log_in(&mut client)?;

@@ -7,6 +7,7 @@
 //! **Invariant:** a request runs at most once. It is sent again only after a reply that proves that
 //! it did not run. A broken connection proves nothing, so it ends the call.
 
+mod endpoints;
 mod redirect;
 mod request;
 #[cfg(test)]
@@ -21,6 +22,7 @@ use std::time::{Duration, Instant};
 use slotward_resp::{ErrorCode, Value};
 use slotward_types::Backoff;
 
+pub use endpoints::{has_host_names, use_preferred_endpoints};
 pub use redirect::{Redirect, with_host};
 pub use request::{Pipeline, Queued, Request};
 
