@@ -57,8 +57,14 @@ impl Document {
             input.string()?;
             input.string()?;
         }
-        let text = String::from_utf8(text).map_err(|_| INVALID)?;
-        Ok(Document::parse(&text).map_err(|_| INVALID)?)
+        // Valkey's module stores all of these.
+        let text = String::from_utf8(text)
+            .map_err(|_| InvalidParts("a JSON document that is not in UTF-8"))?;
+        Ok(Document::parse(&text).map_err(|_| {
+            InvalidParts(
+                "a JSON document that is malformed, has more than 127 levels, or a number beyond 1.8e308",
+            )
+        })?)
     }
 }
 

@@ -2,19 +2,20 @@
 
 use std::collections::VecDeque;
 
+use prost::Message;
 use slotward_types::{InvalidParts, ReadParts, WriteParts};
 
 use crate::error::RdbError;
 use crate::input::{AnyInput, Length};
 use crate::modules::{
-    DOUBLE, END, FLOAT, PartWriter, SIGNED, STRING, UNSIGNED, module_type_id, type_name,
-    type_version,
+    DOUBLE, END, FLOAT, PartReader, PartWriter, SIGNED, STRING, UNSIGNED, module_type_id,
+    type_name, type_version,
 };
 use crate::output::Output;
 use crate::wire::op;
 
 /// Module types whose auxiliary data is parsed. Others are rejected or skipped.
-const SUPPORTED_TYPES: &[&str] = &["ft_index0", "scdtype00"];
+const SUPPORTED_TYPES: &[&str] = &["ft_index0", "scdtype00", ModuleData::VALKEY_SEARCH];
 
 /// A module's auxiliary data, as a sequence of typed parts.
 #[derive(Debug, Clone, PartialEq)]
@@ -34,6 +35,9 @@ enum ModuleField {
 }
 
 impl ModuleData {
+    /// The type of Valkey's search module. Its data is read without the contents of the indexes.
+    pub const VALKEY_SEARCH: &'static str = "Vk-Search";
+
     /// Creates empty data for this type name and version.
     pub fn new((name, version): (&str, u64)) -> ModuleData {
         ModuleData { type_name: name.to_owned(), version, parts: VecDeque::new() }
@@ -41,7 +45,7 @@ impl ModuleData {
 
     /// Writes the data to another snapshot.
     pub fn copy_to(&self, writer: &mut crate::Writer) {
-        writer.module_data((&self.type_name, self.version), self.type_name == "scdtype00", |out| {
+        writer.module_data((&self.type_name, self.version), self.type_name != "ft_index0", |out| {
             for part in &self.parts {
                 match part {
                     ModuleField::Number(number) => out.number(*number),
@@ -126,6 +130,9 @@ pub(crate) fn read(input: &mut AnyInput<'_>, type_id: u64) -> Result<Option<Modu
     }
     let _when = input.length()?;
     let mut parts = VecDeque::new();
+    if name == ModuleData::VALKEY_SEARCH && type_version(type_id) == 1 {
+        read_valkey_sections(&mut PartReader(input), &mut parts)?;
+    }
     loop {
         parts.push_back(match input.length_or_special()? {
             Length::Plain(END) => break,
@@ -137,4 +144,33 @@ pub(crate) fn read(input: &mut AnyInput<'_>, type_id: u64) -> Result<Option<Modu
         });
     }
     Ok(Some(ModuleData { type_name: name, version: type_version(type_id), parts }))
+}
+
+/// What is needed of a section of Valkey's search to find its end.
+#[derive(Message)]
+struct ValkeySection {
+    #[prost(uint32, tag = "2")]
+    supplements: u32,
+}
+
+/// Each section is followed by its supplements: a header, then chunks up to an empty one. The chunks
+/// hold all vectors and graphs, which are rebuilt from the keys, so they are not kept.
+fn read_valkey_sections(
+    input: &mut PartReader<'_, '_>,
+    parts: &mut VecDeque<ModuleField>,
+) -> Result<(), RdbError> {
+    let version = input.number()?;
+    let count = input.number()?;
+    parts.extend([version, count].map(ModuleField::Number));
+    for _ in 0..count {
+        let section = input.string()?;
+        let ValkeySection { supplements } = ValkeySection::decode(&*section)
+            .map_err(|_| RdbError::Corrupt("invalid data of Valkey's search"))?;
+        parts.push_back(ModuleField::String(section));
+        for _ in 0..supplements {
+            parts.extend([input.string()?, Vec::new()].map(ModuleField::String));
+            while !input.string()?.is_empty() {}
+        }
+    }
+    Ok(())
 }

@@ -5,7 +5,7 @@
 
 use slotward_json::Document;
 use slotward_keyspace::{EncodingLimits, Value, VectorSet};
-use slotward_sketch::{Sketch, SketchKind};
+use slotward_sketch::{Bloom, Sketch, SketchKind, ValkeyRules};
 use slotward_suggest::Suggestions;
 use slotward_timeseries::Series;
 
@@ -30,8 +30,8 @@ pub(crate) fn write_vector_set(out: &mut Output<'_>, key: &[u8], set: &VectorSet
 /// Writes a sketch with its type byte and key.
 pub(crate) fn write_sketch(out: &mut Output<'_>, key: &[u8], sketch: &Sketch) {
     write_type_and_key(out, kind::MODULE_2, key);
-    let kind = sketch.kind();
-    out.number(modules::module_type_id(kind.name().as_bytes(), kind.version()));
+    let (name, version) = sketch.saved_type();
+    out.number(modules::module_type_id(name.as_bytes(), version));
     sketch.save(&mut PartWriter(out));
     out.number(END);
 }
@@ -71,6 +71,18 @@ pub fn is_built_in_type(name: &str) -> bool {
         || ids.into_iter().any(|id| modules::type_name(id) == name)
 }
 
+/// Makes the error name the key. Valkey's modules write values that are intact, but cannot be held here.
+fn name_type(error: RdbError, name: &str) -> RdbError {
+    match error {
+        RdbError::Corrupt(what) => RdbError::ModuleRejected {
+            key: Box::default(),
+            module: name.into(),
+            reason: format!("found {what}").into(),
+        },
+        other => other,
+    }
+}
+
 /// Reads the module value that follows a key.
 pub(crate) fn read(
     input: &mut AnyInput<'_>,
@@ -92,11 +104,19 @@ pub(crate) fn read(
     } else if let Some(kind) = SketchKind::from_name(&name).filter(|kind| version <= kind.version())
     {
         DecodedValue::Value(Value::Sketch(Box::new(Sketch::load(kind, version, &mut parts)?)))
+    } else if (name.as_str(), version) == ValkeyRules::TYPE
+        && (limits.module_types.find)(&name).is_none()
+    {
+        let filter =
+            Bloom::load_from_valkey(&mut parts).map_err(|error| name_type(error, &name))?;
+        DecodedValue::Value(Value::Sketch(Box::new(filter.into())))
     } else if name == slotward_json::TYPE_NAME && Document::supports_version(version) {
-        DecodedValue::Value(Value::Json(Document::load(version, &mut parts)?))
+        let document =
+            Document::load(version, &mut parts).map_err(|error| name_type(error, &name))?;
+        DecodedValue::Value(Value::Json(document))
     } else if name == Series::TYPE && version <= Series::VERSION_READ_MAX {
         DecodedValue::Value(Value::Series(Box::new(Series::read(version, &mut parts)?)))
-    } else if name == Suggestions::TYPE && version <= Suggestions::VERSION {
+    } else if name == Suggestions::TYPE && version <= Suggestions::VERSION_READ_MAX {
         let suggestions = Box::new(Suggestions::load(&mut parts, version)?);
         if suggestions.is_empty() {
             DecodedValue::Empty

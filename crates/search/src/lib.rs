@@ -71,7 +71,8 @@ pub use shape::Surface;
 pub use spell::{Dictionaries, Misspelled, SpellCheck};
 pub use store::{IdPool, SparseVec, Vacant, shrink_if_sparse};
 pub use stored::{
-    DICT_MODULE_TYPE, INDEX_MODULE_TYPE, StoredIndex, StoredSearch, index_commands, write_index,
+    DICT_MODULE_TYPE, INDEX_MODULE_TYPE, StoredIndex, StoredSearch, check_valkey_text_options,
+    index_commands, write_index,
 };
 pub use text::StopWords;
 pub use value::{Matches, Value};

@@ -81,7 +81,11 @@ impl Bits {
 
     /// Writes all bytes as one string.
     pub(crate) fn save(&self, out: &mut impl WriteParts) {
-        out.string_in_pieces(self.len, &|visit| self.pages.iter().for_each(|page| visit(page)));
+        out.string_in_pieces(self.len, &|visit| self.for_each_page(visit));
+    }
+
+    pub(crate) fn for_each_page(&self, visit: &mut dyn FnMut(&[u8])) {
+        self.pages.iter().for_each(|page| visit(page));
     }
 
     /// At most `len` bytes from `start` on.

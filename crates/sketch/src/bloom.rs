@@ -3,8 +3,11 @@
 //! A scalable filter is a chain of layers. Lookups check all layers; inserts go to the last. Each
 //! new layer is larger and has half the error rate, so the total stays below the configured rate.
 
+mod valkey;
+
 use slotward_types::{Defrag, InvalidParts, ReadParts, Relocate, WriteParts};
 
+pub use self::valkey::ValkeyRules;
 use crate::BYTES_MAX;
 use crate::bits::Bits;
 use crate::hash::{murmur32, murmur64};
@@ -53,6 +56,8 @@ pub struct Bloom {
     items: u64,
     options: u32,
     growth: u32,
+    /// Set if the filter comes from Valkey.
+    valkey: Option<Box<ValkeyRules>>,
 }
 
 /// One layer of a filter.
@@ -74,6 +79,7 @@ struct Layer {
 struct ItemHash {
     start: u64,
     step: u64,
+    is_valkey: bool,
 }
 
 impl Layer {
@@ -116,7 +122,10 @@ impl Layer {
         // small.
         let inverse = u128::from(u64::MAX / bits);
         (0..self.hashes).map(move |index| {
-            let sum = hash.start.wrapping_add(u64::from(index).wrapping_mul(hash.step));
+            let sum = match hash.is_valkey {
+                true => valkey::nth_hash(hash, index),
+                false => hash.start.wrapping_add(u64::from(index).wrapping_mul(hash.step)),
+            };
             let rest = sum - ((u128::from(sum) * inverse) >> 64) as u64 * bits;
             let bit = rest.min(rest.wrapping_sub(bits));
             ((bit / 8) as usize, 1 << (bit % 8))
@@ -171,16 +180,18 @@ impl Bloom {
         let first_error = if growth.is_some() { error * TIGHTENING } else { error };
         let layers = vec![Layer::new(capacity, first_error, options)?];
         // Redis stores the default growth factor even for a non-scaling filter.
-        Some(Bloom { layers, items: 0, options, growth: growth.unwrap_or(2) })
+        Some(Bloom { layers, items: 0, options, growth: growth.unwrap_or(2), valkey: None })
     }
 
     fn hash(&self, item: &[u8]) -> ItemHash {
-        if self.options & option::WIDE_HASHES != 0 {
+        if let Some(rules) = &self.valkey {
+            rules.hash(item)
+        } else if self.options & option::WIDE_HASHES != 0 {
             let start = murmur64(item, 0xc6a4_a793_5bd1_e995);
-            ItemHash { start, step: murmur64(item, start) }
+            ItemHash { start, step: murmur64(item, start), is_valkey: false }
         } else {
             let start = murmur32(item, 0x9747_b28c);
-            ItemHash { start: start.into(), step: murmur32(item, start).into() }
+            ItemHash { start: start.into(), step: murmur32(item, start).into(), is_valkey: false }
         }
     }
 
@@ -232,9 +243,13 @@ impl Bloom {
             return Err(BloomFull::NonScaling);
         }
         let capacity = last.capacity.checked_mul(self.growth.into()).filter(|count| *count > 0);
-        let layer = capacity
-            .filter(|_| self.layers.len() < LAYERS_MAX)
-            .and_then(|capacity| Layer::new(capacity, last.error * TIGHTENING, self.options));
+        let create = |capacity| match &self.valkey {
+            Some(rules) => {
+                valkey::new_layer(capacity, rules.error_of(self.layers[0].error, self.layers.len()))
+            }
+            None => Layer::new(capacity, last.error * TIGHTENING, self.options),
+        };
+        let layer = capacity.filter(|_| self.layers.len() < LAYERS_MAX).and_then(create);
         let bytes = self.data_bytes();
         layer.filter(|layer| bytes + layer.data.len() <= BYTES_MAX).ok_or(BloomFull::TooLarge)
     }
@@ -286,7 +301,8 @@ impl Bloom {
 
     pub(crate) fn heap_bytes(&self) -> usize {
         let data: usize = self.layers.iter().map(|layer| layer.data.heap_bytes()).sum();
-        self.layers.capacity() * size_of::<Layer>() + data
+        let rules = self.valkey.as_deref().map_or(0, size_of_val);
+        self.layers.capacity() * size_of::<Layer>() + data + rules
     }
 
     fn is_valid(&self) -> bool {
@@ -337,6 +353,9 @@ impl Bloom {
     pub(crate) const VERSION: u64 = 4;
 
     pub(crate) fn save(&self, out: &mut impl WriteParts) {
+        if let Some(rules) = &self.valkey {
+            return self.save_for_valkey(rules, out);
+        }
         out.number(self.items);
         out.number(self.layers.len() as u64);
         out.number(self.options.into());
@@ -359,7 +378,7 @@ impl Bloom {
         let layers = input.number()?;
         let options = if version >= 2 { narrow(input.number()?)? } else { 0 };
         let growth = if version >= 4 { narrow(input.number()?)? } else { 2 };
-        let mut bloom = Bloom { layers: Vec::new(), items, options, growth };
+        let mut bloom = Bloom { layers: Vec::new(), items, options, growth, valkey: None };
         for _ in 0..layers {
             let capacity = input.number()?;
             let error = input.double()?;
@@ -466,7 +485,7 @@ impl Bloom {
         if fields.0.len() != layers.checked_mul(LAYER_BYTES)? || layers > LAYERS_MAX {
             return None;
         }
-        let mut bloom = Bloom { layers: Vec::new(), items, options, growth };
+        let mut bloom = Bloom { layers: Vec::new(), items, options, growth, valkey: None };
         let mut bytes_left = BYTES_MAX;
         for _ in 0..layers {
             let bytes = usize::try_from(fields.u64()?).ok()?;

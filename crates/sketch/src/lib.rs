@@ -16,7 +16,7 @@ mod hash;
 mod t_digest;
 mod top_k;
 
-pub use bloom::{BadBloomChunk, Bloom, BloomFull, BloomLayer};
+pub use bloom::{BadBloomChunk, Bloom, BloomFull, BloomLayer, ValkeyRules};
 pub use count_min::{CountMin, CountOverflow};
 pub use cuckoo::{Cuckoo, CuckooFull, CuckooParams};
 pub use hash::murmur64;
@@ -116,7 +116,15 @@ impl Sketch {
         }
     }
 
-    /// Serializes the sketch in the newest encoding of Redis's module.
+    /// The name and the version of the module type that [`Sketch::save`] writes.
+    pub fn saved_type(&self) -> (&'static str, u64) {
+        match self {
+            Sketch::Bloom(bloom) if bloom.is_like_valkey() => ValkeyRules::TYPE,
+            _ => (self.kind().name(), self.kind().version()),
+        }
+    }
+
+    /// Serializes the sketch in the newest encoding of the module that it comes from.
     pub fn save(&self, out: &mut impl WriteParts) {
         match self {
             Sketch::Bloom(bloom) => bloom.save(out),

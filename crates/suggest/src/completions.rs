@@ -130,6 +130,8 @@ impl Suggestions {
     pub const TYPE: &'static str = "trietype0";
     /// The encoding version used for writing.
     pub const VERSION: u64 = 1;
+    /// The newest version that can be read, that of Redis 8.8.
+    pub const VERSION_READ_MAX: u64 = 2;
 
     /// Serializes all suggestions.
     pub fn save(&self, out: &mut (impl WriteParts + ?Sized)) {
@@ -151,6 +153,9 @@ impl Suggestions {
             let text = read_text(parts)?;
             let score = parts.double()? as f32;
             let payload = if version == 0 { None } else { Some(read_text(parts)?) };
+            if version >= 2 {
+                let _documents = parts.number()?;
+            }
             suggestions.put(&text, score, false, payload.as_deref()).map_err(|_| INVALID)?;
         }
         Ok(suggestions)

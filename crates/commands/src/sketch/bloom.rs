@@ -2,7 +2,7 @@
 
 use slotward_keyspace::Value;
 use slotward_resp::Protocol;
-use slotward_sketch::{BadBloomChunk, Bloom, BloomFull};
+use slotward_sketch::{BadBloomChunk, Bloom, BloomFull, ValkeyRules};
 
 use super::{
     ADD_KEY, CHANGE_KEY, CHUNK_BYTES, EXISTS, ITEM, KEY, NOT_FOUND, PEEK_KEY, READ, READ_KEY,
@@ -163,6 +163,8 @@ struct BloomParams {
     capacity: u64,
     /// Expansion factor; 0 for non-scaling.
     expansion: u32,
+    /// Set for a filter that Valkey has created, and then logged with its seed.
+    valkey: Option<ValkeyRules>,
 }
 
 impl BloomParams {
@@ -172,26 +174,34 @@ impl BloomParams {
             error_rate: defaults.bloom_error_rate,
             capacity: defaults.bloom_capacity,
             expansion: defaults.bloom_expansion,
+            valkey: None,
         }
     }
 
     fn create(self, limit: SizeLimit) -> Result<Bloom, CmdError> {
         let expansion = (self.expansion > 0).then_some(self.expansion);
-        let filter = Bloom::new(self.capacity, self.error_rate, expansion);
+        let filter = match self.valkey {
+            Some(rules) => Bloom::like_valkey(self.capacity, self.error_rate, expansion, rules),
+            None => Bloom::new(self.capacity, self.error_rate, expansion),
+        };
         let filter = filter.ok_or(CmdError::text("ERR could not create filter"))?;
         // Its pages are allocated on first use.
         limit.check(filter.reported_bytes()).map(|()| filter)
     }
 
     /// Returns the equivalent `BF.INSERT` options.
-    fn to_args(self) -> Vec<String> {
+    fn to_args(self) -> Vec<Vec<u8>> {
         let mut args =
             ["CAPACITY", &self.capacity.to_string(), "ERROR", &self.error_rate.to_string()]
-                .map(str::to_owned)
+                .map(Vec::from)
                 .to_vec();
         match self.expansion {
-            0 => args.push("NONSCALING".to_owned()),
-            expansion => args.extend(["EXPANSION".to_owned(), expansion.to_string()]),
+            0 => args.push("NONSCALING".into()),
+            expansion => args.extend(["EXPANSION".into(), expansion.to_string().into()]),
+        }
+        if let Some(ValkeyRules { seed, tightening }) = self.valkey {
+            args.extend(["TIGHTENING".into(), tightening.to_string().into()]);
+            args.extend(["SEED".into(), seed.into()]);
         }
         args
     }
@@ -276,8 +286,9 @@ fn add_items(
     match (created, create_params) {
         (Some(filter), Some(params)) => {
             call.db.insert(&key, Value::Sketch(Box::new(filter.into())), None);
+            call.effects.add_changes(items.is_empty().into());
             let params = params.to_args();
-            let params = params.iter().map(String::as_bytes).chain([b"ITEMS".as_slice()]);
+            let params = params.iter().map(Vec::as_slice).chain([b"ITEMS".as_slice()]);
             let head = [b"BF.INSERT".as_slice(), key.bytes];
             call.effects.propagate(head.into_iter().chain(params).chain(items.iter()));
         }
@@ -320,6 +331,37 @@ fn madd(call: &mut Call<'_>) -> Result<(), CmdError> {
     Ok(())
 }
 
+/// The options of `BF.INSERT` that only Valkey has.
+#[derive(Default)]
+struct ValkeyOptions {
+    seed: Option<[u8; 32]>,
+    tightening: Option<f64>,
+}
+
+impl ValkeyOptions {
+    fn parse(&mut self, option: &[u8], value: Option<&[u8]>) -> Result<(), CmdError> {
+        match (&option.to_ascii_uppercase()[..], value) {
+            (b"SEED", Some(seed)) => {
+                self.seed = Some(seed.try_into().map_err(|_| CmdError::text("ERR invalid seed"))?);
+            }
+            (b"TIGHTENING", Some(ratio)) => {
+                let ratio = parse_double(ratio).filter(|ratio| *ratio > 0.0 && *ratio < 1.0);
+                self.tightening = Some(ratio.ok_or(CmdError::text("ERR bad tightening ratio"))?);
+            }
+            // Valkey only checks it against its own memory limit.
+            (b"VALIDATESCALETO", Some(_)) => {}
+            _ => return Err(CmdError::text("Unknown argument received")),
+        }
+        Ok(())
+    }
+
+    fn rules(&self) -> Option<ValkeyRules> {
+        const DEFAULT_TIGHTENING: f64 = 0.5;
+        let tightening = self.tightening.unwrap_or(DEFAULT_TIGHTENING);
+        self.seed.map(|seed| ValkeyRules { seed, tightening })
+    }
+}
+
 fn insert(call: &mut Call<'_>) -> Result<(), CmdError> {
     const ARITY: CmdError = CmdError::WrongArgCount("bf.insert");
     let defaults = BloomParams::from_settings(call);
@@ -329,8 +371,13 @@ fn insert(call: &mut Call<'_>) -> Result<(), CmdError> {
     let mut has_expansion = defaults.expansion > 0;
     let mut capacity = defaults.capacity as i64;
     let mut expansion = i64::from(defaults.expansion.max(1));
+    let mut valkey = ValkeyOptions::default();
     let mut index = 2;
     let first = loop {
+        // Valkey logs `BF.RESERVE` as this command with a seed, and without items.
+        if index == call.argv.len() && valkey.seed.is_some() {
+            break index;
+        }
         // Redis matches options only by their distinguishing letters.
         let word = call.argv.get(index).ok_or(ARITY)?;
         let letter = |at: usize| word.get(at).map(u8::to_ascii_lowercase);
@@ -351,10 +398,13 @@ fn insert(call: &mut Call<'_>) -> Result<(), CmdError> {
                     has_expansion = true;
                 }
             }
-            _ => return Err(CmdError::text("Unknown argument received")),
+            _ => {
+                valkey.parse(word, call.argv.get(index))?;
+                index += 1;
+            }
         }
     };
-    if first == call.argv.len() {
+    if first == call.argv.len() && valkey.seed.is_none() {
         return Err(ARITY);
     }
     let capacity = u64::try_from(capacity).ok().filter(|capacity| *capacity > 0);
@@ -367,6 +417,7 @@ fn insert(call: &mut Call<'_>) -> Result<(), CmdError> {
         error_rate: error,
         capacity,
         expansion: if is_nonscaling || !has_expansion { 0 } else { expansion },
+        valkey: valkey.rules(),
     };
     let outcomes = add_items(call, first, may_create.then_some(params))?;
     reply_outcomes(call, &outcomes);
@@ -427,6 +478,9 @@ fn info(call: &mut Call<'_>) -> Result<(), CmdError> {
 fn scan_dump(call: &mut Call<'_>) -> Result<(), CmdError> {
     let key = call.key(1);
     let filter = call.db.sketch::<Bloom>(&key)?.ok_or(NOT_FOUND)?;
+    if filter.is_like_valkey() {
+        return Err(CmdError::text("ERR a filter from Valkey has no chunks: use DUMP"));
+    }
     let position = parse_integer(call.argv.get(2).expect("the arity was checked"));
     let position = position.ok_or(CmdError::text("Second argument must be numeric"))?;
     call.reply.array(2);

@@ -93,6 +93,8 @@ impl Definition {
             b"ASYNC" => {}
             // Ignored: a legacy option of the module's first version.
             b"NOSCOREIDX" => {}
+            // Ignored: in Redis 8 it only makes the query `*` faster.
+            b"INDEXALL" => drop(arguments.value("INDEXALL")?),
             b"TEMPORARY" => self.temporary_seconds = Some(arguments.number("TEMPORARY")?),
             b"STOPWORDS" => self.stop_words = StopWords::new(arguments.list("STOPWORDS")?),
             _ => return Err(SearchError::new(format!("Unknown argument `{}`", text(word)))),

@@ -4,6 +4,14 @@ use crate::{Metric, NumberType};
 
 /// The name and version of the module type that holds the index definitions.
 pub const INDEX_MODULE_TYPE: (&str, u64) = ("ft_index0", 23);
+/// The versions of that type that Redis 8.0 to 8.10 write, by what each has changed.
+pub(super) mod since {
+    pub(crate) const INDEX_ALL: u64 = 24;
+    /// Also the graph's epsilon, in place of the capacity.
+    pub(crate) const VAMANA: u64 = 25;
+    pub(crate) const RERANK: u64 = 27;
+    pub(crate) const NEWEST: u64 = 27;
+}
 /// The name and version of the module type that holds the dictionaries.
 pub const DICT_MODULE_TYPE: (&str, u64) = ("scdtype00", 1);
 

@@ -1,15 +1,17 @@
-//! Index definitions as snapshots store them, in the format of Redis's module.
+//! Index definitions as snapshots store them, in the format of Redis's module. Valkey's is read too.
 //!
 //! Decoded definitions become `FT.CREATE` arguments, so a single parser validates them.
 
 mod format;
 mod read;
+mod valkey;
 mod write;
 
 use slotward_rdb::ModuleData;
 use slotward_types::InvalidParts;
 
 pub use self::format::{DICT_MODULE_TYPE, INDEX_MODULE_TYPE};
+pub use self::valkey::check_valkey_text_options;
 pub use self::write::write_index;
 use crate::{Definition, SearchError};
 

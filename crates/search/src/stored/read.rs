@@ -5,9 +5,9 @@ use slotward_types::{InvalidParts, ReadParts};
 
 use super::format::{
     DICT_MODULE_TYPE, INDEX_MODULE_TYPE, LANGUAGES, METRICS, NUMBER_TYPES, field_bit, index_bit,
-    kind,
+    kind, since,
 };
-use super::{StoredIndex, StoredSearch};
+use super::{StoredIndex, StoredSearch, valkey};
 use crate::Surface;
 
 impl StoredSearch {
@@ -22,16 +22,19 @@ impl StoredSearch {
         if data.type_name == DICT_MODULE_TYPE.0 {
             return self.read_dictionaries(&mut data);
         }
-        if data.version != INDEX_MODULE_TYPE.1 {
-            return Err(InvalidParts("indexes of another version of Redis's search"));
+        let version = data.version;
+        let indexes = if data.type_name == ModuleData::VALKEY_SEARCH {
+            valkey::read_indexes(&mut data)?
+        } else if (INDEX_MODULE_TYPE.1..=since::NEWEST).contains(&version) {
+            (0..data.number()?).map(|_| read_index(&mut data, version)).collect::<Result<_, _>>()?
+        } else {
+            return Err(InvalidParts("indexes of a Redis before Redis Stack 7.4, or after 8.10"));
+        };
+        // Redis's indexes on disk have further parts, which nothing announces.
+        if !data.is_empty() {
+            return Err(InvalidParts("indexes with data in an unknown format"));
         }
-        self.read_indexes(&mut data)
-    }
-
-    fn read_indexes<R: ReadParts>(&mut self, parts: &mut R) -> Result<(), R::Error> {
-        for _ in 0..parts.number()? {
-            self.indexes.push(read_index(parts)?);
-        }
+        self.indexes.extend(indexes);
         Ok(())
     }
 
@@ -63,12 +66,12 @@ fn read_optional_text<R: ReadParts>(parts: &mut R) -> Result<Option<Vec<u8>>, R:
     if parts.number()? == 0 { Ok(None) } else { text(parts).map(Some) }
 }
 
-fn read_index<R: ReadParts>(parts: &mut R) -> Result<StoredIndex, R::Error> {
+fn read_index<R: ReadParts>(parts: &mut R, version: u64) -> Result<StoredIndex, R::Error> {
     let name = text(parts)?;
     let flags = parts.number()?;
     let mut fields = Vec::new();
     for _ in 0..parts.number()? {
-        read_field(parts, &mut fields)?;
+        read_field(parts, version, &mut fields)?;
     }
     let mut words: Vec<Vec<u8>> = vec![b"ON".to_vec(), text(parts)?];
     let list = |words: &mut Vec<Vec<u8>>, name: &str, items: Vec<Vec<u8>>| {
@@ -85,8 +88,13 @@ fn read_index<R: ReadParts>(parts: &mut R) -> Result<StoredIndex, R::Error> {
     }
     words.extend([b"SCORE".to_vec(), parts.double()?.to_string().into_bytes()]);
     let language = usize::try_from(parts.number()?).ok().and_then(|at| LANGUAGES.get(at));
-    let language = language.ok_or(InvalidParts("an index in an unknown language"))?;
+    let language = language.ok_or(InvalidParts(
+        "an index in a language that is not supported, such as Malay or Tagalog",
+    ))?;
     words.extend([b"LANGUAGE".to_vec(), language.as_bytes().to_vec()]);
+    if version >= since::INDEX_ALL {
+        let _indexes_all = parts.number()?;
+    }
     if flags & index_bit::STOP_WORDS != 0 {
         let count = parts.number()?;
         let stop_words = (0..count).map(|_| text(parts)).collect::<Result<Vec<_>, _>>()?;
@@ -122,7 +130,11 @@ fn read_index<R: ReadParts>(parts: &mut R) -> Result<StoredIndex, R::Error> {
     Ok(StoredIndex { name, args: words, aliases, synonyms })
 }
 
-fn read_field<R: ReadParts>(parts: &mut R, words: &mut Vec<Vec<u8>>) -> Result<(), R::Error> {
+fn read_field<R: ReadParts>(
+    parts: &mut R,
+    version: u64,
+    words: &mut Vec<Vec<u8>>,
+) -> Result<(), R::Error> {
     let name = text(parts)?;
     let source = read_optional_text(parts)?.unwrap_or_else(|| name.clone());
     words.extend([source, b"AS".to_vec(), name]);
@@ -155,7 +167,7 @@ fn read_field<R: ReadParts>(parts: &mut R, words: &mut Vec<Vec<u8>>) -> Result<(
                 words.push(b"CASESENSITIVE".to_vec());
             }
         }
-        kind::VECTOR => read_vector(parts, words)?,
+        kind::VECTOR => read_vector(parts, version, words)?,
         kind::SHAPE => {
             push_arg("GEOSHAPE");
             push_arg(if parts.number()? == 0 { Surface::Flat } else { Surface::Spherical }.name());
@@ -179,37 +191,56 @@ fn read_field<R: ReadParts>(parts: &mut R, words: &mut Vec<Vec<u8>>) -> Result<(
     Ok(())
 }
 
-fn read_vector<R: ReadParts>(parts: &mut R, words: &mut Vec<Vec<u8>>) -> Result<(), R::Error> {
+fn read_vector<R: ReadParts>(
+    parts: &mut R,
+    version: u64,
+    words: &mut Vec<Vec<u8>>,
+) -> Result<(), R::Error> {
+    const UNKNOWN: InvalidParts = InvalidParts("a VECTOR field of an unknown form");
+    const TIERED: u64 = 2;
     let _bytes = parts.number()?;
     let mut algorithm = parts.number()?;
-    if algorithm == 2 {
+    if algorithm == TIERED {
         algorithm = parts.number()?;
-        let _mode = parts.number()?;
+        let _threshold = parts.number()?;
     }
     let number = usize::try_from(parts.number()?).ok().and_then(|at| NUMBER_TYPES.get(at));
     let dimensions = parts.number()?;
     let metric = usize::try_from(parts.number()?).ok().and_then(|at| METRICS.get(at));
-    let (Some(number), Some(metric)) = (number, metric) else {
-        return Err(InvalidParts("a VECTOR field of an unknown form").into());
+    let (number, metric) = number.zip(metric).ok_or(UNKNOWN)?;
+    let _multi = parts.number()?;
+    let is_old = version < since::VAMANA;
+    // The numbers that follow. Those without a name have no effect here.
+    let (name, numbers): (_, &[&str]) = match algorithm {
+        0 if is_old => ("FLAT", &["", ""]),
+        0 => ("FLAT", &[]),
+        1 if is_old => ("HNSW", &["", "M", "EF_CONSTRUCTION", "EF_RUNTIME"]),
+        1 => ("HNSW", &["M", "EF_CONSTRUCTION", "EF_RUNTIME"]),
+        3 if !is_old => (
+            "SVS-VAMANA",
+            &["", "GRAPH_MAX_DEGREE", "CONSTRUCTION_WINDOW_SIZE", "", "SEARCH_WINDOW_SIZE"],
+        ),
+        _ => return Err(UNKNOWN.into()),
     };
-    let (_multi, _capacity) = (parts.number()?, parts.number()?);
     let mut options = vec![
         ("TYPE", number.name().to_owned()),
         ("DIM", dimensions.to_string()),
         ("DISTANCE_METRIC", metric.name().to_owned()),
     ];
-    if algorithm == 1 {
-        for name in ["M", "EF_CONSTRUCTION", "EF_RUNTIME"] {
-            options.push((name, parts.number()?.to_string()));
-        }
-    } else {
-        let _block = parts.number()?;
+    for option in numbers {
+        options.push((option, parts.number()?.to_string()));
     }
-    words.push(b"VECTOR".to_vec());
-    words.push(if algorithm == 1 { b"HNSW".to_vec() } else { b"FLAT".to_vec() });
-    words.push((options.len() * 2).to_string().into_bytes());
-    for (name, value) in options {
-        words.extend([name.as_bytes().to_vec(), value.into_bytes()]);
+    if !is_old && name != "FLAT" {
+        options.push(("EPSILON", parts.double()?.to_string()));
+    }
+    if version >= since::RERANK && name == "HNSW" {
+        let _reranks = parts.number()?;
+    }
+    // Zero stands for the default.
+    options.retain(|(option, value)| !option.is_empty() && value != "0");
+    words.extend(["VECTOR", name, &(options.len() * 2).to_string()].map(Vec::from));
+    for (option, value) in options {
+        words.extend([option.into(), value.into_bytes()]);
     }
     Ok(())
 }
