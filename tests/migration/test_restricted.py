@@ -95,7 +95,7 @@ def test_no_cutover_without_a_fence_that_holds(start_peer, start_node, migration
     running = migration(source, start_node()).follow()
     undo = ("--unfence", set_app([source], "on +@all clearselectors"), "--fence-timeout-s", 0)
     assert "needs --fence" in running.run("--cutover", status=1)
-    assert "--fence has failed" in running.run("--cutover", "--fence", "false", status=1)
+    assert "--fence has failed" in running.run("--cutover", "--fence", "false", *undo, status=1)
     assert "has not run" in running.run(*fenced([source]), "--max-pause-ms", 10, status=1)
     assert "still accepts writes" in running.run(*fenced([source], "on"), *undo, status=1)
     assert "such as HSET" in running.run(*fenced([source], "-@write +@hash"), *undo, status=1)
@@ -114,6 +114,49 @@ def test_no_cutover_without_a_fence_that_holds(start_peer, start_node, migration
     assert "OK" in redis_cli("-u", f"redis://app:pw@{source.address}", "SET", "k", 1)
     output = running.run("--cutover", "--fence", f"kill {other.pid}", "--unverified-fence")
     assert "without a verified fence" in output and "every write" not in output
+
+
+def test_a_failed_cutover_leaves_the_writers_running(start_peer, start_node, migration):
+    source, target = start_peer(harness.newest_redis(), *APP), start_node()
+    shared = migration(f"redis://app:pw@{source.address}", target, "--method", "scan")
+    for options, cause in [(("--fence", set_app([source], READ_ONLY)), "would take INFO"),
+                           (("--fence", "true"), "add --unfence"),
+                           (("--fence", "true", "--unfence", "./none"), "cannot be run"),
+                           (("--fence", "true", "--unfence", "echo 'a"), "not a valid command")]:
+        assert cause in shared.run("--cutover", *options, status=1)
+        assert source.call("ACL", "DRYRUN", "app", "SET", "k", 1) == "OK"
+
+    users = source.call("ACL", "LIST")
+    own = migration(source, target, "--method", "scan")
+    assert "were restored" in own.run(*fenced([source], f"{READ_ONLY} +hset"), "--fence-timeout-s", 0, status=1)
+    assert source.call("ACL", "LIST") == users
+
+
+def test_the_fence_is_lowered_after_a_hangup_and_the_result_is_checked(start_peer, start_node, migration):
+    source = start_peer(harness.newest_redis(), *APP)
+    running = migration(source, start_node(), "--method", "scan")
+    fence, writer = set_app([source], f"{READ_ONLY} +hset"), fenced([source])[-2:]
+    unfence = f"kill -INT $$; kill -PIPE $$; {set_app([source], '+@all')}"
+    output = running.run("--cutover", "--fence", f"{fence}; kill -HUP $PPID", "--unfence", unfence, *writer, status=1)
+    assert "--unfence has run" in output and source.call("ACL", "DRYRUN", "app", "SET", "k", 1) == "OK"
+
+    options = "--fence", f"{set_app([source], READ_ONLY)}; false", "--unfence", "true", "--fence-timeout-s", 0
+    assert "still refuses the applications' writes" in running.run("--cutover", *options, *writer, status=1)
+
+
+def test_readers_of_hyperloglogs_do_not_keep_a_cutover_from_succeeding(start_peer, start_node, migration, cleanup):
+    source, target = start_peer(harness.newest_redis(), *APP), start_node()
+    Client(source).pipeline([("PFADD", page, "ann", page) for page in range(5000)])
+    stop = threading.Event()
+
+    def count():
+        for page in itertools.takewhile(lambda _: not stop.wait(0.02), range(5000)):
+            source.call("PFCOUNT", page)
+
+    cleanup.enter_context(concurrent.futures.ThreadPoolExecutor()).submit(count)
+    cleanup.callback(stop.set)
+    assert "Comparing again" not in migration(source, target, "--method", "scan").run(*fenced([source]))
+    assert target.call("PFCOUNT", 7) == 2
 
 
 def test_a_run_does_not_ignore_what_happened_beside_it(start_peer, start_node, migration):

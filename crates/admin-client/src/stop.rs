@@ -9,22 +9,35 @@ use tokio::signal::unix::{SignalKind, signal};
 
 static STOP_REQUESTED: AtomicBool = AtomicBool::new(false);
 
-/// The process received `SIGINT` or `SIGTERM`.
+/// The process received `SIGINT`, `SIGTERM` or `SIGHUP`.
 #[derive(Debug, thiserror::Error)]
 #[error("it was interrupted")]
 pub struct Interrupted;
 
+/// Whether the process was started with `nohup`. A handler would undo that.
+fn ignores_hangups() -> bool {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
+    let ignored = ignored.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
+    ignored.is_none_or(|mask| mask & 1 << (SignalKind::hangup().as_raw_value() - 1) != 0)
+}
+
 /// Installs signal handlers that request shutdown instead of terminating the process.
 pub fn listen() -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
-    let (mut interrupt, mut terminate) = {
+    let (mut interrupt, mut terminate, mut hangup) = {
         let _guard = runtime.enter();
-        (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?)
+        let hangup = if ignores_hangups() { SignalKind::terminate() } else { SignalKind::hangup() };
+        (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?, signal(hangup)?)
     };
     // The thread runs until the process exits.
     std::thread::spawn(move || {
         runtime.block_on(async {
-            tokio::select! { _ = interrupt.recv() => {}, _ = terminate.recv() => {} }
+            tokio::select! {
+                _ = interrupt.recv() => {}
+                _ = terminate.recv() => {}
+                _ = hangup.recv() => {}
+            }
             STOP_REQUESTED.store(true, Ordering::Relaxed);
             // A second Ctrl-C forces an exit. Wrapper processes may deliver the first signal twice.
             let first = Instant::now();

@@ -124,7 +124,7 @@ impl Estimator {
 }
 
 /// The registers of a valid HyperLogLog in either encoding.
-pub(crate) fn registers(bytes: &[u8]) -> Option<Box<[u8]>> {
+pub fn registers(bytes: &[u8]) -> Option<Box<[u8]>> {
     let mut registers = sketch::is_sketch(bytes).then(|| Box::new([0; sketch::REGISTERS]))?;
     sketch::merge_into(&mut registers, bytes).ok()?;
     Some(registers)

@@ -79,6 +79,7 @@ pub use digest::{
 pub use effects::{Effects, Event, EventClass, Expiration, take_expirations};
 pub use error::CmdError;
 pub use hash::import::Fieldsets;
+pub use hyperloglog::registers as hyperloglog_registers;
 pub use introspect::{
     command_count, command_docs, command_getkeys, command_getkeysandflags, command_info,
     command_list, help, usage,

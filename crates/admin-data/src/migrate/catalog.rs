@@ -2,13 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use anyhow::Context;
+use anyhow::{Context, bail};
 use serde::{Deserialize, Serialize};
-use slotward_admin_client::client::is_known;
+use slotward_admin_client::client::{has_code, is_known};
 use slotward_rdb::{ReadLimits, restore_functions};
-use slotward_resp::KnownError;
+use slotward_resp::{ErrorCode, KnownError};
 
-use super::deployment::{Unavailable, is_refusal};
+use super::deployment::{Deployment, Unavailable, is_refusal};
 use super::discovery::{Master, Product};
 use super::follow::Migration;
 use super::index_info;
@@ -122,10 +122,11 @@ impl Migration<'_> {
                 continue;
             }
             let name = &copied[2];
-            self.unread.insert(format!(
-                "changes of user {} since its copy, such as a fence",
-                name.escape_ascii()
-            ));
+            if !self.unread.contains(&refused("users")) {
+                let name = name.escape_ascii();
+                self.unread
+                    .insert(format!("changes of user {name} since its copy, such as a fence"));
+            }
             catalog.users.retain(|words| words[2] != *name);
             catalog.users.push(copied.clone());
         }
@@ -153,8 +154,16 @@ impl Migration<'_> {
         }
         let indexes = match source.call(master.address(), &["FT._LIST"]) {
             Err(error) if is_known(&error, KnownError::UnknownCommand) => Vec::new(),
+            // The fence has taken the command from a login that the migration shares.
+            Err(error) if scans && self.is_fencing && has_code(&error, ErrorCode::NoPerm) => {
+                self.unread.insert("changes of indexes since the start of the cutover".to_owned());
+                self.catalog.indexes.clone()
+            }
             names => {
-                let names = strings(&names?);
+                let mut names = strings(&names?);
+                if source.product() == Product::Valkey {
+                    names = source.indexes_of_valkey(&master)?;
+                }
                 match self.indexes_in_snapshot(&master, dataset)? {
                     Some(indexes) => indexes,
                     None => self.indexes_from_info(&master, names)?,
@@ -195,7 +204,9 @@ impl Migration<'_> {
         let mut indexes = Vec::new();
         names.sort();
         for name in names {
-            self.unread.insert(index_info::HIDDEN.to_owned());
+            if self.copier.source.product() != Product::Valkey {
+                self.unread.insert(index_info::HIDDEN.to_owned());
+            }
             match self
                 .copier
                 .source
@@ -247,6 +258,23 @@ impl Migration<'_> {
             self.copier.losses.iter().map(|(what, key)| format!("{what}, such as of {key}")),
         );
         all.iter().map(|what| format!("Not migrated: {what}.")).collect()
+    }
+}
+
+impl Deployment {
+    /// Valkey has indexes in any database, but lists only those of the selected one.
+    fn indexes_of_valkey(&mut self, master: &Master) -> anyhow::Result<Vec<Vec<u8>>> {
+        for db in master.databases().into_iter().filter(|db| *db != 0) {
+            if let Some(name) = strings(&self.call_in(master.address(), db, &["FT._LIST"])?).first()
+            {
+                bail!(
+                    "the index {} is in database {db}, and only 0 can have one",
+                    name.escape_ascii()
+                );
+            }
+        }
+        // Last, because `FT.INFO` needs the same database.
+        Ok(strings(&self.call_in(master.address(), 0, &["FT._LIST"])?))
     }
 }
 

@@ -27,8 +27,8 @@ pub(super) struct Comparison {
     pub(super) key_count: u64,
     /// Whether a master has keys of another's slot, so that key counts say nothing.
     pub(super) has_stray_keys: bool,
-    /// The time spent on it, and the end of its last step.
-    pub(super) duration: Duration,
+    /// Its start, and the end of its last step.
+    started_at: Instant,
     pub(super) updated_at: Instant,
 }
 
@@ -50,7 +50,7 @@ impl Comparison {
             scans,
             key_count: 0,
             has_stray_keys: false,
-            duration: Duration::ZERO,
+            started_at: Instant::now(),
             updated_at: Instant::now(),
         }
     }
@@ -59,10 +59,14 @@ impl Comparison {
         self.scans.is_empty()
     }
 
+    /// The time that it has taken, with the other work between its steps.
+    pub(super) fn duration(&self) -> Duration {
+        self.updated_at - self.started_at
+    }
+
     /// Handles one page of keys. After an error, the page is repeated.
     pub(super) fn step(&mut self, copier: &mut Copier) -> anyhow::Result<()> {
         let Some(scan) = self.scans.last_mut() else { return Ok(()) };
-        let started_at = Instant::now();
         let side = if scan.is_source { &mut copier.source } else { &mut copier.target };
         let ((cursor, names), owners) = (scan.page(side)?, &side.owners);
         self.has_stray_keys |=
@@ -81,7 +85,6 @@ impl Comparison {
         };
         let different = copier.differences(scan.db, suspects)?;
         copier.copy(scan.db, different)?;
-        self.duration += started_at.elapsed();
         self.updated_at = Instant::now();
         self.key_count += count;
         scan.cursor = cursor;

@@ -177,7 +177,7 @@ impl Copier {
             stored.rules().iter().for_each(|rule| self.invalidate((db, rule.dest.to_vec())));
             if let Some(position) = stored
                 .position
-                .filter(|_| stored.rules().is_empty() && self.baselines.len() < TRACKED_KEYS_MAX)
+                .filter(|_| self.can_replay(stored) && self.baselines.len() < TRACKED_KEYS_MAX)
             {
                 let member_expiry =
                     stored.value.as_ref().next_member_expiry().map_or(i64::MAX, |at| at.0);
@@ -194,6 +194,15 @@ impl Copier {
             }
         }
         Ok(())
+    }
+
+    /// Whether the source's commands would change this value in the same way at the target.
+    fn can_replay(&self, stored: &Stored) -> bool {
+        // Valkey's JSON module selects other elements for some paths.
+        let is_valkey = |side: &Deployment| side.product() == Product::Valkey;
+        let has_other_paths = matches!(stored.value, Value::Json(_))
+            && is_valkey(&self.source) != is_valkey(&self.target);
+        stored.rules().is_empty() && !has_other_paths
     }
 
     fn read_back(
@@ -258,10 +267,11 @@ impl Copier {
             .map(|stored| Some((stored?.digest_at(time)?, stored?.expires_at.unwrap_or(0))))
         {
             [Some(a), Some(b)] => {
+                let means_the_same = |(one, other): (&Stored, &Stored)| {
+                    one.is_same_hyperloglog(other) || (reencodes && one.is_equivalent(other))
+                };
                 a.1.abs_diff(b.1) <= tolerance
-                    && (a.0 == b.0
-                        || (reencodes
-                            && one.zip(other).is_some_and(|(one, other)| one.is_equivalent(other))))
+                    && (a.0 == b.0 || one.zip(other).is_some_and(means_the_same))
             }
             // An inexact expiry time may fall on the other side of `time`.
             [Some((_, at)), None] | [None, Some((_, at))] => {

@@ -406,7 +406,7 @@ pub(super) fn shell(script: &str) -> Command {
 }
 
 /// Runs the command that the operator gave with this option.
-pub(super) fn run_shell(option: &str, command: &str) -> anyhow::Result<()> {
+fn run_shell(option: &str, command: &str) -> anyhow::Result<()> {
     let status = shell(command).status()?;
     ensure!(status.success(), "{option} has failed ({status})");
     Ok(())

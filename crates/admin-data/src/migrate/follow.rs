@@ -89,6 +89,8 @@ pub(super) struct Migration<'a> {
     pub(super) target_flushes: BTreeMap<String, u64>,
     /// The number of comparisons that were started.
     pub(super) comparison_count: u64,
+    /// How long the last complete ones have taken, latest first.
+    pub(super) comparison_times: [Duration; 3],
     listener: UnixListener,
     pub(super) requester: Option<Requester>,
     timers: Timers,
@@ -124,6 +126,7 @@ impl<'a> Migration<'a> {
             is_fencing: false,
             target_flushes: BTreeMap::new(),
             comparison_count: 0,
+            comparison_times: Default::default(),
             requester: None,
             timers: Timers::default(),
         })
@@ -218,6 +221,8 @@ impl<'a> Migration<'a> {
             comparison.step(&mut self.copier)?;
             if comparison.is_complete() {
                 self.timers.report = Timer::default();
+                self.comparison_times.rotate_right(1);
+                self.comparison_times[0] = comparison.duration();
             }
         } else if self.copier.backlog() < ROUND_KEYS {
             std::thread::sleep(IDLE_INTERVAL);
@@ -239,7 +244,7 @@ impl<'a> Migration<'a> {
         let factor = if mechanism == Some(Mechanism::Tracking) { 20 } else { 3 };
         let is_due = |last: &mut Comparison| {
             last.is_complete()
-                && last.updated_at.elapsed() > COMPARISON_INTERVAL_MIN.max(factor * last.duration)
+                && last.updated_at.elapsed() > COMPARISON_INTERVAL_MIN.max(factor * last.duration())
         };
         // A cutover starts its own.
         if !self.copier.verifies {

@@ -3,9 +3,10 @@
 
 use std::collections::BTreeSet;
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, bail};
 use slotward_admin_client::client::{Client, has_code};
 use slotward_resp::{ErrorCode, Value};
+use slotward_search::check_valkey_text_options;
 
 use super::deployment::is_refusal;
 use crate::backup::state::{Argv, strings};
@@ -26,11 +27,13 @@ const INDEX_OPTIONS: [(&str, &str); 7] = [
 ];
 
 /// Entries of a vector field, and their keywords.
-const VECTOR_OPTIONS: [(&str, &str); 11] = [
+const VECTOR_OPTIONS: [(&str, &str); 13] = [
     ("data_type", "TYPE"),
     ("dim", "DIM"),
+    ("dimensions", "DIM"),
     ("distance_metric", "DISTANCE_METRIC"),
     ("M", "M"),
+    ("m", "M"),
     ("ef_construction", "EF_CONSTRUCTION"),
     ("ef_runtime", "EF_RUNTIME"),
     ("graph_max_degree", "GRAPH_MAX_DEGREE"),
@@ -51,6 +54,16 @@ const FLAGS: [&str; 8] = [
     "UNF",
     "NOINDEX",
 ];
+
+/// The flags that Valkey lists with a value of 0 or 1, and their keywords.
+const VALUED_FLAGS: [(&str, &str); 3] = [
+    ("CASESENSITIVE", "CASESENSITIVE"),
+    ("NO_STEM", "NOSTEM"),
+    ("WITH_SUFFIX_TRIE", "WITHSUFFIXTRIE"),
+];
+
+/// Valkey's statistics of a field, and its hints for allocation.
+const IGNORED: [&str; 4] = ["user_indexed_memory", "size", "capacity", "block_size"];
 
 /// The commands that create an index with its synonyms and aliases.
 pub(super) fn read(client: &mut Client, name: &[u8]) -> anyhow::Result<Vec<Argv>> {
@@ -83,6 +96,7 @@ fn create_command(name: &[u8], info: &Value) -> anyhow::Result<Argv> {
     for pair in definition.as_array().unwrap_or_default().chunks_exact(2) {
         let value = &pair[1];
         match pair[0].as_str().unwrap_or_default() {
+            "prefixes" if strings(value).is_empty() => {}
             "prefixes" => push_list(&mut words, b"PREFIX", strings(value)),
             // It only makes the query `*` faster.
             "indexes_all" => {}
@@ -93,30 +107,68 @@ fn create_command(name: &[u8], info: &Value) -> anyhow::Result<Argv> {
         words.extend(["SCORE", "0"].map(Vec::from));
     }
     words.extend(entry(info, "index_options").map(strings).unwrap_or_default());
-    if let Some(list) = entry(info, "stopwords_list") {
+    if let Some(list) = entry(info, "stopwords_list").or(entry(info, "stop_words")) {
         push_list(&mut words, b"STOPWORDS", strings(list));
     }
+    push_valkey_text_options(&mut words, info)?;
     words.push(b"SCHEMA".to_vec());
-    for field in
-        entry(info, "attributes").and_then(Value::as_array).context("FT.INFO has no attributes")?
-    {
+    let fields = entry(info, "attributes").and_then(Value::as_array);
+    let mut fields = Vec::from_iter(fields.context("FT.INFO has no attributes")?);
+    // Only Valkey has this entry. Its order of the fields is that of a hash table, and another one
+    // would look like a changed index.
+    if entry(info, "mutation_queue_size").is_some() {
+        fields.sort_by_key(|field| entry(field, "attribute").and_then(Value::as_bytes));
+    }
+    for field in fields {
         push_field(&mut words, field.as_array().unwrap_or_default())?;
     }
     Ok(words)
 }
 
-fn push_field(words: &mut Argv, field: &[Value]) -> anyhow::Result<()> {
-    let [_, path, _, name, label, kind, options @ ..] = field else {
-        bail!("a field has an unknown format")
+/// Valkey lists these for an index that has a text field.
+fn push_valkey_text_options(words: &mut Argv, info: &Value) -> anyhow::Result<()> {
+    let Some(punctuation) = entry(info, "punctuation") else { return Ok(()) };
+    let number = |name| {
+        let value = word(entry(info, name)?).ok()?;
+        str::from_utf8(&value).ok()?.parse::<u64>().ok()
     };
-    ensure!(label.as_str() == Some("type"), "a field has an unknown format");
-    words.extend([word(path)?, b"AS".to_vec(), word(name)?, word(kind)?]);
+    let language = entry(info, "language").and_then(Value::as_str).unwrap_or("english");
+    words.extend(["LANGUAGE", language].map(Vec::from));
+    words.extend((number("with_offsets") == Some(0)).then(|| b"NOOFFSETS".to_vec()));
+    Ok(check_valkey_text_options(&word(punctuation)?, number("min_stem_size").unwrap_or(0))?)
+}
+
+/// Lifts the entries that Valkey 1.0 and 1.2 nest in a vector field to the level of the others.
+fn flatten<'v>(entries: &'v [Value], flat: &mut Vec<&'v Value>) {
+    for value in entries {
+        let Some(nested) = value.as_array() else {
+            flat.push(value);
+            continue;
+        };
+        flat.pop_if(|label| matches!(label.as_str(), Some("index" | "algorithm")));
+        flatten(nested, flat);
+    }
+}
+
+fn push_field(words: &mut Argv, field: &[Value]) -> anyhow::Result<()> {
+    let [_, path, _, name, entries @ ..] = field else { bail!("a field has an unknown format") };
+    words.extend([word(path)?, b"AS".to_vec(), word(name)?]);
+    let mut options = Vec::new();
+    flatten(entries, &mut options);
+    let mut options = options.into_iter().peekable();
+    let mut kind = None;
     let mut flags = Vec::new();
     let mut algorithm = None;
     let mut parameters = Vec::new();
-    let mut options = options.iter();
     while let Some(option) = options.next() {
         let option = option.as_str().unwrap_or_default();
+        if let Some((_, flag)) = VALUED_FLAGS.iter().find(|(label, _)| *label == option)
+            && let Some(value) =
+                options.next_if(|value| word(value).is_ok_and(|it| it == b"0" || it == b"1"))
+        {
+            flags.extend((word(value)? == b"1").then_some(*flag));
+            continue;
+        }
         if FLAGS.contains(&option) {
             flags.push(option);
             continue;
@@ -124,16 +176,18 @@ fn push_field(words: &mut Argv, field: &[Value]) -> anyhow::Result<()> {
         let value = options.next().and_then(|value| word(value).ok());
         let value = value.with_context(|| format!("the option {option:?} is not supported"))?;
         match option {
+            _ if IGNORED.contains(&option) => {}
+            "type" => words.push(kind.insert(value).clone()),
             // These stand for the default, and `FT.CREATE` does not accept them.
             "SEPARATOR" if value.is_empty() => {}
             "compression" if value == b"NO_COMPRESSION" => {}
             "WEIGHT" | "SEPARATOR" => words.extend([option.into(), value]),
             "coord_system" => words.push(value),
-            "algorithm" => algorithm = Some(value),
+            "algorithm" | "name" => algorithm = Some(value),
             _ => parameters.extend([keyword(&VECTOR_OPTIONS, option)?, value]),
         }
     }
-    if kind.as_str() == Some("VECTOR") {
+    if kind.context("a field has no type")? == b"VECTOR" {
         push_list(
             words,
             &algorithm.context("FT.INFO does not show a vector field's parameters")?,

@@ -83,8 +83,9 @@ impl Migration<'_> {
     }
 
     fn check_own_cutover_options(&self) -> anyhow::Result<()> {
+        let fence = &self.options.cutover_options.fence;
         if self.options.cutover {
-            self.options.cutover_options.fence.check(self.scans())
+            fence.check(self.scans()).and_then(|()| self.check_fence(fence))
         } else {
             Ok(())
         }

@@ -21,6 +21,7 @@ mod guards;
 mod index_info;
 mod initial;
 mod method;
+mod operator_fence;
 mod redirects;
 mod safeguards;
 mod scan_cutover;

@@ -2,6 +2,7 @@
 //!
 //! **Invariant:** the copy counts as complete only if the source refused writes before and after a
 //! comparison of all keys that found no difference. The reported changes play no part in that proof.
+//! Whatever can fail without the fence is tried before it, and a failure behind it lowers it again.
 
 use std::os::unix::process::CommandExt;
 use std::time::{Duration, Instant};
@@ -10,21 +11,24 @@ use anyhow::{Context, bail, ensure};
 use clap::Args;
 use rustix::process::{Pid, Signal, kill_process_group};
 use serde::{Deserialize, Serialize};
+use slotward_admin_client::access::Access;
 use slotward_admin_client::stop;
 use slotward_commands::Flags;
 use slotward_resp::info::{fields, subfield};
 
 use super::changes::REGISTRY;
 use super::copier::ROUND_KEYS;
-use super::cutover::{Committed, CutoverOptions, FENCED_STALL_TIMEOUT, run_shell, shell};
+use super::cutover::{Committed, CutoverOptions, FENCED_STALL_TIMEOUT, shell};
 use super::deployment::{Deployment, is_refusal, is_transient};
 use super::follow::Migration;
+use super::operator_fence::{Users, check_command, check_shared_login, run_unfence};
 use super::write_probe::WriteProbe;
 
 /// The first comparison repairs what was not reported, and one more may meet a broken connection.
 const COMPARISONS_MAX: u32 = 3;
 /// How long the source is watched for other writers before each comparison.
 const QUIET_TIME: Duration = Duration::from_secs(1);
+const REPLICAS_TIMEOUT: Duration = Duration::from_secs(3);
 const PROBE_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Clone, Default, Args, Serialize, Deserialize)]
@@ -32,7 +36,7 @@ pub(super) struct FenceOptions {
     /// Without PSYNC: a shell command that makes the source refuse the applications' writes
     #[arg(long, value_name = "COMMAND", requires = "cutover")]
     fence: Option<String>,
-    /// A shell command that undoes --fence if the cutover fails
+    /// A shell command that undoes --fence if the cutover fails; by default, the source's users are restored
     #[arg(long, value_name = "COMMAND", requires = "fence")]
     unfence: Option<String>,
     /// A URL or profile with the applications' login, which verifies the fence; by default that of --from
@@ -61,18 +65,27 @@ impl FenceOptions {
     }
 }
 
+/// What lowers an operator's fence again.
+struct Undo {
+    /// The source's masters and reachable replicas.
+    nodes: Vec<String>,
+    /// Their users before the fence. Once it has run, only those that it has changed.
+    users: Users,
+}
+
 impl Migration<'_> {
     /// The pause for one comparison, judging by the last.
     fn expected_pause(&self) -> Duration {
-        QUIET_TIME + self.comparison.as_ref().map_or(Duration::ZERO, |last| last.duration)
+        QUIET_TIME + self.comparison_times[0]
     }
 
+    /// The upper end allows for every attempt, each as slow as the slowest recent comparison.
     pub(super) fn describe_expected_pause(&self) -> String {
-        let seconds = self.expected_pause().as_secs_f64();
+        let slowest = self.comparison_times.into_iter().max().unwrap_or_default();
         format!(
             "Expected pause at the cutover: {:.0} to {:.0} s, plus the time of your fence.",
-            seconds.floor(),
-            (2.0 * seconds).ceil()
+            self.expected_pause().as_secs_f64().floor(),
+            (COMPARISONS_MAX * (QUIET_TIME + slowest)).as_secs_f64().ceil()
         )
     }
 
@@ -82,28 +95,96 @@ impl Migration<'_> {
     ) -> anyhow::Result<Committed> {
         let limit = options.max_pause_ms.map(Duration::from_millis);
         let options = &options.fence;
-        let mut probe = self
+        let (mut probe, mut undo) = self
             .prepare_fence(options, limit)
             .context("there was no cutover, and --fence has not run")?;
         let paused_at = Instant::now();
         self.deadline = limit.map(|limit| paused_at + limit);
-        let outcome = self
-            .run_fence(options.fence.as_deref().unwrap_or_default(), probe.as_mut())
-            .and_then(|()| self.finish_fenced(options, probe));
+        let raised = self.run_fence(options.fence.as_deref().unwrap_or_default(), probe.as_mut());
+        // Read now, so that a later change of another user by somebody else is not undone. If that
+        // fails, all users count as changed.
+        let fenced_users = self.copier.source.users_at(&undo.nodes).unwrap_or_default();
+        undo.users = undo.users.missing_in(&fenced_users);
+        let outcome = raised.and_then(|()| self.finish_fenced(options, probe.as_mut()));
         self.deadline = None;
         self.copier.compares_changes = false;
-        let Err(error) = outcome else {
-            return Ok(Committed { nodes: Vec::new(), paused_at, uncompared: 0 });
-        };
-        let state = match options.unfence.as_ref().map(|command| run_shell("--unfence", command)) {
-            None => "your fence has not been undone".to_owned(),
-            Some(Err(error)) => error.to_string(),
-            Some(Ok(())) => {
-                self.is_fencing = false;
-                "--unfence has run".to_owned()
+        match outcome {
+            Ok(()) => Ok(Committed { nodes: Vec::new(), paused_at, uncompared: 0 }),
+            Err(error) => {
+                let state = self.lower_fence(options, &undo, probe.as_ref());
+                Err(error.context(format!("there was no cutover, and {state}")))
             }
+        }
+    }
+
+    /// Returns the state of the fence, in words.
+    fn lower_fence(
+        &mut self,
+        options: &FenceOptions,
+        undo: &Undo,
+        probe: Option<&WriteProbe>,
+    ) -> String {
+        let timeout = Duration::from_secs(options.fence_timeout_s);
+        let lowered = match &options.unfence {
+            Some(command) => run_unfence(command).map(|output| {
+                output.lines().for_each(|line| self.report(line));
+                "--unfence has run"
+            }),
+            None => self.restore_users(undo, timeout).context("your fence has not been undone"),
         };
-        Err(error.context(format!("there was no cutover, and {state}")))
+        let done = match lowered {
+            Ok(done) => done,
+            Err(error) => return format!("{error:#}"),
+        };
+        // A command may succeed without any effect, as redis-cli does after an error reply.
+        let started_at = Instant::now();
+        while let Some(address) = probe.and_then(|it| it.find_refusing(&self.copier.source.masters))
+        {
+            if started_at.elapsed() >= timeout || stop::is_requested() {
+                return format!("{done}, but {address} still refuses the applications' writes");
+            }
+            std::thread::sleep(PROBE_INTERVAL);
+        }
+        self.is_fencing = false;
+        done.to_owned()
+    }
+
+    /// The cutover may have failed because a node is down for a moment, so this tries again.
+    fn restore_users(&mut self, undo: &Undo, timeout: Duration) -> anyhow::Result<&'static str> {
+        let started_at = Instant::now();
+        loop {
+            match self.copier.source.restore_users(&undo.users) {
+                Err(error) if is_transient(&error) && started_at.elapsed() < timeout => {
+                    std::thread::sleep(PROBE_INTERVAL);
+                }
+                restored => {
+                    ensure!(restored?, "there is no --unfence");
+                    return Ok("the users that --fence had changed were restored");
+                }
+            }
+        }
+    }
+
+    /// The applications' login.
+    fn writer(&self, options: &FenceOptions) -> anyhow::Result<Access> {
+        match &options.writer {
+            Some(name) => self.options.access(name).context("--writer"),
+            None => Ok(self.copier.source.access.clone()),
+        }
+    }
+
+    /// The checks that need no data. A command with `--cutover` takes them before its first copy too.
+    pub(super) fn check_fence(&self, options: &FenceOptions) -> anyhow::Result<()> {
+        let Some(fence) = &options.fence else { return Ok(()) };
+        check_command("--fence", fence)?;
+        options.unfence.iter().try_for_each(|command| check_command("--unfence", command))?;
+        let user = |access: &Access| access.credentials().0.unwrap_or("default").to_owned();
+        if !options.unverified_fence
+            && user(&self.writer(options)?) == user(&self.copier.source.access)
+        {
+            check_shared_login(fence, options.unfence.is_some())?;
+        }
+        Ok(())
     }
 
     /// Does everything that needs no fence.
@@ -111,24 +192,28 @@ impl Migration<'_> {
         &mut self,
         options: &FenceOptions,
         limit: Option<Duration>,
-    ) -> anyhow::Result<Option<WriteProbe>> {
-        let writer = match &options.writer {
-            Some(name) => self.options.access(name).context("--writer")?,
-            None => self.copier.source.access.clone(),
-        };
+    ) -> anyhow::Result<(Option<WriteProbe>, Undo)> {
+        self.check_fence(options)?;
         self.wait_until_in_sync()?;
         self.sync_catalog(true)?;
         self.persist()?;
-        self.wait_until_in_sync()?;
+        let [_, target_members] = self.wait_until_in_sync()?;
+        self.wait_for_replicas(Instant::now() + REPLICAS_TIMEOUT)?;
+        self.copier.target.ensure_one_master(target_members)?;
         self.report(&self.describe_expected_pause());
         ensure!(
             limit.is_none_or(|limit| self.expected_pause() < limit),
             "the expected pause exceeds --max-pause-ms"
         );
+        let nodes = match options.unfence {
+            Some(_) => Vec::new(),
+            None => self.copier.source.nodes(),
+        };
+        let undo = Undo { users: self.copier.source.users_at(&nodes)?, nodes };
         let probe = match options.unverified_fence {
             true => None,
             false => Some(WriteProbe::open(
-                writer,
+                self.writer(options)?,
                 self.is_fencing && options.writer.is_some(),
                 &self.copier.source.masters,
             )?),
@@ -136,7 +221,7 @@ impl Migration<'_> {
         self.check_wanted()?;
         self.is_fencing = true;
         self.save_checkpoint()?;
-        Ok(probe)
+        Ok((probe, undo))
     }
 
     /// Runs the operator's command, and ends it at the deadline.
@@ -165,7 +250,7 @@ impl Migration<'_> {
     fn finish_fenced(
         &mut self,
         options: &FenceOptions,
-        mut probe: Option<WriteProbe>,
+        mut probe: Option<&mut WriteProbe>,
     ) -> anyhow::Result<()> {
         if let Some(probe) = &mut probe {
             self.wait_for_fence(probe, Duration::from_secs(options.fence_timeout_s))?;
@@ -236,7 +321,7 @@ impl Migration<'_> {
         let [_, target_members] = self.wait_until_in_sync()?;
         self.drain_queue()?;
         self.sync_catalog(false)?;
-        self.wait_for_replicas(Instant::now() + Duration::from_secs(3))?;
+        self.wait_for_replicas(Instant::now() + REPLICAS_TIMEOUT)?;
         self.copier.target.ensure_one_master(target_members)?;
         self.copier.source.probed_topology = None;
         self.poll()?;

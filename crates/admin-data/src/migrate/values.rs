@@ -6,8 +6,8 @@ use anyhow::{Context, anyhow, bail};
 use serde_json::Value as Json;
 use slotward_admin_client::client::Client;
 use slotward_client::cluster::Request;
-use slotward_commands::{Digest, DigestScope, digest_value};
-use slotward_keyspace::{EncodingLimits, Value, ValueRef};
+use slotward_commands::{Digest, DigestScope, digest_value, hyperloglog_registers};
+use slotward_keyspace::{EncodingLimits, Str, Value, ValueRef};
 use slotward_rdb::{Dialect, ReadLimits, dump_for};
 use slotward_replication::Resume;
 use slotward_resp::ErrorCode;
@@ -66,6 +66,16 @@ impl Stored {
             None,
             DigestScope::Exact,
         ))
+    }
+
+    /// Whether both are HyperLogLogs with the same contents. `PFCOUNT` stores its result in the string,
+    /// also for a user who may only read.
+    pub(super) fn is_same_hyperloglog(&self, other: &Stored) -> bool {
+        let registers = |stored: &Stored| match stored.value.as_ref() {
+            ValueRef::String(Str::Bytes(bytes)) => hyperloglog_registers(bytes),
+            _ => None,
+        };
+        registers(self).is_some_and(|own| Some(own) == registers(other))
     }
 
     /// Whether the values differ only as Redis's modules change them on loading: they merge a

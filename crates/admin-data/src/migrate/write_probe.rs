@@ -44,6 +44,9 @@ const WRITES: [(&str, &[&str]); 21] = [
     ("TDIGEST.RESET", &[]),
 ];
 
+/// How many of [`WRITES`] every server has in `@write`.
+const CORE_WRITES: usize = 13;
+
 /// What a server did with one of the writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Verdict {
@@ -97,6 +100,19 @@ impl WriteProbe {
         for client in self.connections.values_mut() {
             let _judged_later = client.call(&["PING"]);
         }
+    }
+
+    /// A master that refuses the login, or all of the writes. One that cannot be reached shows nothing.
+    pub(super) fn find_refusing<'m>(&self, masters: &'m [Master]) -> Option<&'m str> {
+        let runs = |verdict: &Verdict| matches!(verdict, Verdict::Accepted | Verdict::KeyDenied);
+        let refuses = |(address, key): &(&str, String)| {
+            let outcome = self.connect(address).and_then(|mut client| try_writes(&mut client, key));
+            match outcome {
+                Ok(verdicts) => !verdicts[..CORE_WRITES].iter().any(runs),
+                Err(error) => error.reply().is_some(),
+            }
+        };
+        targets(masters).find(refuses).map(|(address, _)| address)
     }
 
     /// Fails unless every master refuses the writes, on a new connection and on an old one.
