@@ -20,11 +20,15 @@ VOLATILE = re.compile(r"ttl|expiretime|idletime|freq|debug|rand|spop|scan|thrott
 LONG = "x" * 300
 
 
-def on_disk(node, client):
-    """Pushes all earlier values out of the write buffers."""
+def on_disk(node, client, *replicas):
+    """Pushes all earlier values out of the write buffers, on these replicas too."""
     def is_offloaded():
         client.check("SET", "filler", "x" * 200_000)
-        return client.call("MEMORY", "USAGE", "filler") < 100
+        if client.call("MEMORY", "USAGE", "filler") >= 100:
+            return False
+        if replicas:
+            node.wait_replicated(len(replicas))
+        return all(replica.call("MEMORY", "USAGE", "filler") < 100 for replica in replicas)
     eventually(is_offloaded, "room in the buffers")
     client.check("DEL", "filler")
     eventually(lambda: not tier_info(node)["queued_bytes"], "the writes")
@@ -131,7 +135,7 @@ def test_a_stored_sort_blocks_neither_the_master_nor_its_replica(start_node):
     for options in (["BY", "weight:*", "LIMIT", 0, 5], ["BY", "nosort", "DESC", "LIMIT", 3, 5]):
         for n in range(30):
             client.pipeline([["SADD", "ids", n], ["SET", f"weight:{n}", f"-{n}.5"], ["SET", f"item:{n}", value(n)]])
-        on_disk(master, client)
+        on_disk(master, client, replica)
         master.wait_replicated(1)
         eventually(lambda: not tier_info(replica)["queued_bytes"], "the replica's writes")
         before = [tier_info(node) for node in (master, replica)]
