@@ -76,7 +76,7 @@ def test_a_survivor_that_has_restarted_frees_its_expired_keys(folder):
             node.start()
             drive(east, [("SET", "kept", 1)])
             flood(east, lambda name: [("SET", name, 1, "PX", 1)])
-            assert node.call("DBSIZE") < WRITES / 2
+            eventually(lambda: node.call("DBSIZE") < WRITES / 2, "the expired keys to be freed")
         settle(east, west)
         assert west.call("KEYS", "*") == [b"kept"]
 
