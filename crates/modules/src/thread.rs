@@ -1,7 +1,7 @@
 //! The thread of a module that could tell threads apart.
 //!
 //! Redis runs all of a module's code on its main thread, so a module may keep state in thread-local
-//! variables. Such a module gets a thread of its own. Whoever holds the module's lock hands work to it
+//! variables. Such a module gets a thread of its own. The holder of the module's lock sends it work
 //! and waits, so the two never run at the same time.
 //!
 //! That costs two context switches for each request to the host. Other modules therefore run on the

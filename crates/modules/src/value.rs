@@ -1,7 +1,7 @@
 //! Data types that modules define, and their values.
 //!
 //! A snapshot does not call a module under the keyspace's locks. It takes a frozen view, and saves
-//! it later. Whoever is about to change or free the value saves the outstanding view first. So a view
+//! it later. An outstanding view is saved before its value is changed or freed. So a view
 //! does not keep a deleted value alive, whose `free` the module expects before the key is used again.
 
 use std::any::Any;
@@ -272,7 +272,7 @@ impl Frozen {
         self.pointer.load(Ordering::Relaxed)
     }
 
-    /// Makes the view independent of its value, if anybody still has it. That one reports a failure.
+    /// Makes the view independent of its value, if it is still in use. Its snapshot reports a failure.
     fn detach(view: &Weak<Frozen>) {
         let Some(view) = view.upgrade() else { return };
         let data_type = view.data_type;

@@ -101,8 +101,8 @@ impl Migration<'_> {
         let paused_at = Instant::now();
         self.deadline = limit.map(|limit| paused_at + limit);
         let raised = self.run_fence(options.fence.as_deref().unwrap_or_default(), probe.as_mut());
-        // Read now, so that a later change of another user by somebody else is not undone. If that
-        // fails, all users count as changed.
+        // Read the users now, so that the rollback does not revert unrelated ACL changes made later.
+        // If the read fails, all users count as changed.
         let fenced_users = self.copier.source.users_at(&undo.nodes).unwrap_or_default();
         undo.users = undo.users.missing_in(&fenced_users);
         let outcome = raised.and_then(|()| self.finish_fenced(options, probe.as_mut()));
