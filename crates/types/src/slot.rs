@@ -111,22 +111,34 @@ fn may_have_tag(key: &[u8]) -> bool {
 
 /// CRC16/XMODEM (polynomial 0x1021, start 0), eight bytes at a time.
 fn crc16(bytes: &[u8]) -> u16 {
-    let mut crc = 0u16;
-    let (chunks, rest) = bytes.as_chunks::<8>();
+    // Zeros in front do not change a CRC that starts at 0, so they fill up the first chunk.
+    let (head, chunks) = bytes.as_rchunks::<8>();
+    let mut crc = match bytes.first_chunk::<8>() {
+        _ if head.is_empty() => 0,
+        Some(first) => {
+            let padded = u64::from_le_bytes(*first) << (64 - 8 * head.len());
+            add_chunk(0, padded.to_le_bytes())
+        }
+        None => {
+            head.iter().rev().zip(&TABLES).fold(0, |crc, (byte, table)| crc ^ table[*byte as usize])
+        }
+    };
     for chunk in chunks {
-        crc = TABLES[7][(chunk[0] ^ (crc >> 8) as u8) as usize]
-            ^ TABLES[6][(chunk[1] ^ (crc & 0xff) as u8) as usize]
-            ^ TABLES[5][chunk[2] as usize]
-            ^ TABLES[4][chunk[3] as usize]
-            ^ TABLES[3][chunk[4] as usize]
-            ^ TABLES[2][chunk[5] as usize]
-            ^ TABLES[1][chunk[6] as usize]
-            ^ TABLES[0][chunk[7] as usize];
-    }
-    for &byte in rest {
-        crc = (crc << 8) ^ TABLES[0][((crc >> 8) as u8 ^ byte) as usize];
+        crc = add_chunk(crc, *chunk);
     }
     crc
+}
+
+#[inline(always)]
+fn add_chunk(crc: u16, chunk: [u8; 8]) -> u16 {
+    TABLES[7][(chunk[0] ^ (crc >> 8) as u8) as usize]
+        ^ TABLES[6][(chunk[1] ^ (crc & 0xff) as u8) as usize]
+        ^ TABLES[5][chunk[2] as usize]
+        ^ TABLES[4][chunk[3] as usize]
+        ^ TABLES[3][chunk[4] as usize]
+        ^ TABLES[2][chunk[5] as usize]
+        ^ TABLES[1][chunk[6] as usize]
+        ^ TABLES[0][chunk[7] as usize]
 }
 
 /// `TABLES[n][b]`: the CRC of byte `b` followed by `n` zero bytes.
