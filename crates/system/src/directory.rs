@@ -2,15 +2,16 @@
 
 use std::fs::{self, File};
 use std::io::{self, Read, Seek, SeekFrom, Write};
-use std::os::fd::AsRawFd;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use slotward_persistence::{Disk, FileSink, FileSource};
 
 use crate::replace::{
     DEFAULT_MODE, PRIVATE_MODE, directory_of, rename_over, resolve_symlinks, sync_directory,
 };
+use crate::writeback::{self, SharedFile};
 
 /// Writeback is started after this many bytes. The kernel submits an fsync's dirty pages in one go,
 /// stalling other threads: 32 MiB takes several milliseconds.
@@ -22,17 +23,24 @@ pub struct Directory {
     path: PathBuf,
     /// The permissions of new files, before the umask is applied.
     mode: u32,
+    holds_logs: bool,
 }
 
 impl Directory {
     /// Wraps an existing directory.
     pub fn new(path: impl AsRef<Path>) -> Directory {
-        Directory { path: path.as_ref().to_owned(), mode: DEFAULT_MODE }
+        Directory { path: path.as_ref().to_owned(), mode: DEFAULT_MODE, holds_logs: false }
     }
 
     /// Like [`Directory::new`], but only the owner can read new files.
     pub fn private(path: impl AsRef<Path>) -> Directory {
         Directory { mode: PRIVATE_MODE, ..Directory::new(path) }
+    }
+
+    /// Like [`Directory::new`], for files that grow without end and are rarely read. Only their
+    /// newest data stays in the page cache.
+    pub fn for_logs(path: impl AsRef<Path>) -> Directory {
+        Directory { holds_logs: true, ..Directory::new(path) }
     }
 
     /// The path of the directory.
@@ -59,22 +67,26 @@ impl Directory {
     fn path(&self, name: &str) -> PathBuf {
         self.path.join(name)
     }
+
+    fn sink(&self, file: File) -> Box<dyn FileSink> {
+        Box::new(Sink { shared: SharedFile::new(file), is_log: self.holds_logs, dirty_bytes: 0 })
+    }
 }
 
 impl Disk for Directory {
     fn create(&self, name: &str) -> io::Result<Box<dyn FileSink>> {
         let mut options = File::options();
         options.write(true).create(true).truncate(true).mode(self.mode);
-        Ok(Box::new(OpenFile::new(options.open(self.path(name))?)))
+        Ok(self.sink(options.open(self.path(name))?))
     }
 
     fn append(&self, name: &str) -> io::Result<Box<dyn FileSink>> {
         let file = File::options().append(true).open(self.path(name))?;
-        Ok(Box::new(OpenFile::new(file)))
+        Ok(self.sink(file))
     }
 
     fn open(&self, name: &str) -> io::Result<Box<dyn FileSource>> {
-        Ok(Box::new(OpenFile::new(File::open(self.path(name))?)))
+        Ok(Box::new(Source(File::open(self.path(name))?)))
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
@@ -102,41 +114,35 @@ impl Disk for Directory {
     }
 }
 
-struct OpenFile {
-    file: File,
+struct Sink {
+    shared: Arc<SharedFile>,
+    is_log: bool,
     /// Bytes written since writeback was last started.
     dirty_bytes: usize,
 }
 
-impl OpenFile {
-    fn new(file: File) -> OpenFile {
-        OpenFile { file, dirty_bytes: 0 }
+impl Sink {
+    fn file(&self) -> &File {
+        &self.shared.file
     }
 
     fn on_written(&mut self, bytes: usize) {
         self.dirty_bytes += bytes;
-        if self.dirty_bytes >= WRITEBACK_BYTES {
-            self.start_writeback();
+        if self.dirty_bytes < WRITEBACK_BYTES {
+            return;
         }
-    }
-
-    /// Starts asynchronous writeback. This alone makes nothing durable.
-    #[allow(unsafe_code)]
-    fn start_writeback(&mut self) {
         self.dirty_bytes = 0;
-        // SAFETY: the descriptor is open and no memory is passed. Any error resurfaces at the next
-        // fsync.
-        unsafe { libc::sync_file_range(self.file.as_raw_fd(), 0, 0, libc::SYNC_FILE_RANGE_WRITE) };
+        if self.is_log { self.shared.write_behind() } else { writeback::start(self.file()) }
     }
 }
 
-impl Write for OpenFile {
+impl Write for Sink {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.file.write(bytes).inspect(|written| self.on_written(*written))
+        self.file().write(bytes).inspect(|written| self.on_written(*written))
     }
 
     fn write_vectored(&mut self, parts: &[io::IoSlice<'_>]) -> io::Result<usize> {
-        self.file.write_vectored(parts).inspect(|written| self.on_written(*written))
+        self.file().write_vectored(parts).inspect(|written| self.on_written(*written))
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -144,31 +150,33 @@ impl Write for OpenFile {
     }
 }
 
-impl FileSink for OpenFile {
+impl FileSink for Sink {
     fn sync(&mut self) -> io::Result<()> {
-        self.file.sync_data()
+        self.file().sync_data()
     }
 
     fn truncate(&mut self, bytes: u64) -> io::Result<()> {
-        self.file.set_len(bytes)?;
-        self.file.seek(SeekFrom::Start(bytes)).map(drop)
+        self.file().set_len(bytes)?;
+        self.file().seek(SeekFrom::Start(bytes)).map(drop)
     }
 }
 
-impl Read for OpenFile {
+struct Source(File);
+
+impl Read for Source {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        self.file.read(buffer)
+        self.0.read(buffer)
     }
 }
 
-impl Seek for OpenFile {
+impl Seek for Source {
     fn seek(&mut self, to: SeekFrom) -> io::Result<u64> {
-        self.file.seek(to)
+        self.0.seek(to)
     }
 }
 
-impl FileSource for OpenFile {
+impl FileSource for Source {
     fn len(&self) -> io::Result<u64> {
-        self.file.metadata().map(|data| data.len())
+        self.0.metadata().map(|data| data.len())
     }
 }

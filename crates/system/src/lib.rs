@@ -16,6 +16,7 @@ mod pid_file;
 mod random;
 mod replace;
 mod seccomp;
+mod writeback;
 
 pub use cgroup::{cgroup_memory_limit, safe_maxmemory};
 pub use descriptors::{SpareDescriptor, raise_open_files};

@@ -196,7 +196,7 @@ fn managed_epoch(node: &Node) -> Option<(slotward_topology::ShardId, slotward_ty
 /// The AOF directory.
 pub(crate) fn directory(settings: &Settings) -> EncryptedDisk {
     let path = Path::new(&settings.dir).join(&settings.appenddirname);
-    key_store().disk(Directory::new(path)).except_manifests()
+    key_store().disk(Directory::for_logs(path)).except_manifests()
 }
 
 fn names(settings: &Settings) -> FileNames {
