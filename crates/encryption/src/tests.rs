@@ -8,7 +8,7 @@ use proptest::prelude::*;
 use slotward_persistence::{DamagedRange, Disk, Fault, MemoryDisk, copy_with_holes};
 
 use crate::format::{BLOCK_BYTES, Boundary, FRAME_OVERHEAD, FileCipher, HEADER_BYTES, Header};
-use crate::writer::FrameWriter;
+use crate::writer::{FrameWriter, PARALLEL_BYTES_MIN};
 use crate::{EncryptedDisk, KeySet, KeyStore};
 
 const KEY: &str = "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=";
@@ -104,6 +104,35 @@ fn a_write_may_cross_into_an_extent_with_another_key() {
     writer.write_all(&content(0, 30), &mut stored).unwrap();
     assert_eq!(cipher.clone().open(position, &stored, &mut [0; 30]), Some((0, 10)));
     assert_eq!(cipher.clone().open(1 << 30, &stored[50..], &mut [0; 30]), Some((10, 20)));
+}
+
+#[test]
+fn helpers_write_the_same_frames_as_one_thread() {
+    let plain = content(0, PARALLEL_BYTES_MIN + 70_001);
+    let parts: Vec<_> =
+        plain[100..].chunks(50_000).flat_map(|part| [part, &[]]).map(IoSlice::new).collect();
+    let it = Fixture::with_writes(&[100]);
+    let mut lengths = Vec::new();
+    for helpers in 0..5 {
+        let mut stored = Vec::new();
+        let mut writer =
+            FrameWriter::begin(it.store.keys().current_key().unwrap(), &mut stored).unwrap();
+        writer.helpers = helpers;
+        writer.write_all(&plain[..100], &mut stored).unwrap();
+        if helpers > 0 {
+            let before = writer.end;
+            let mut too_small = vec![0; 3 << 20];
+            assert!(writer.write(&parts, &mut &mut too_small[..]).is_err());
+            assert_eq!(writer.end, before, "a failed write counts as not begun");
+        }
+        let written = writer.write(&parts, &mut stored).unwrap();
+        assert_eq!(100 + written == plain.len(), helpers > 0);
+        writer.write_all(&plain[100 + written..], &mut stored).unwrap();
+        it.memory.create("file").unwrap().write_all(&stored).unwrap();
+        assert!(it.read().unwrap() == plain, "{helpers} helpers");
+        lengths.push(stored.len());
+    }
+    assert_eq!(lengths, [lengths[0]; 5]);
 }
 
 #[test]
