@@ -606,7 +606,7 @@ const STATS: &[Field] = &[
         info.node.stats.connections.load(Ordering::Relaxed).into()
     }),
     ("total_commands_processed", |info| info.totals().commands.into()),
-    ("instantaneous_ops_per_sec", |info| format!("{:.0}", info.node.stats.per_second()[0]).into()),
+    ("instantaneous_ops_per_sec", |info| (info.node.stats.per_second()[0].round() as u64).into()),
     ("total_net_input_bytes", |info| (info.totals().bytes_in + info.replication_bytes()[0]).into()),
     ("total_net_output_bytes", |info| {
         (info.totals().bytes_out + info.replication_bytes()[1]).into()
@@ -714,11 +714,11 @@ const STATS: &[Field] = &[
     }),
     ("eventloop_duration_cmd_sum", |info| info.node.stats.event_loop().command_micros.into()),
     ("instantaneous_eventloop_cycles_per_sec", |info| {
-        format!("{:.0}", info.node.stats.per_second()[5]).into()
+        (info.node.stats.per_second()[5].round() as u64).into()
     }),
     ("instantaneous_eventloop_duration_usec", |info| {
         let [.., rounds, micros] = info.node.stats.per_second();
-        format!("{:.0}", (micros / rounds.max(1.0)).ceil()).into()
+        ((micros / rounds.max(1.0)).ceil() as u64).into()
     }),
     ("avg_pipeline_length", |info| ratio(info.totals().commands, info.totals().reads)),
     ("slowlog_commands_count", |info| info.slow_totals().count.into()),
@@ -737,8 +737,12 @@ fn cpu(info: &InfoSnapshot<'_>, out: &mut String) {
         ("_children", CpuSeconds::default()),
         ("_main_thread", main_thread),
     ] {
-        let _infallible =
-            write!(out, "used_cpu_sys{suffix}:{system:.6}\r\nused_cpu_user{suffix}:{user:.6}\r\n");
+        for (name, seconds) in [("used_cpu_sys", system), ("used_cpu_user", user)] {
+            // Formatting a float takes several times as long.
+            let micros = (seconds * 1e6).round() as u64;
+            let (whole, fraction) = (micros / 1_000_000, micros % 1_000_000);
+            let _infallible = write!(out, "{name}{suffix}:{whole}.{fraction:06}\r\n");
+        }
     }
 }
 

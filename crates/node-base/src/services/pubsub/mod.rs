@@ -261,6 +261,7 @@ impl PubSub {
     /// The number of names in this scope that have subscribers.
     pub fn count(&self, scope: Scope) -> usize {
         match scope {
+            _ if !self.has_subscribers() => 0,
             Scope::Pattern => self.patterns.read().len(),
             _ => self.shards.iter().map(|shard| shard.lock().names(scope).len()).sum(),
         }
