@@ -10,7 +10,7 @@
 use hashbrown::HashTable;
 use slotward_allocator::thread_allocated_bytes;
 use slotward_commands::{Flags, KeyShape};
-use slotward_keyspace::{Db, DbIndex, ExpiryPolicy, Locked, SavedKey};
+use slotward_keyspace::{Db, DbIndex, ExpiryPolicy, Key, Locked, SavedKey};
 use slotward_resp::ErrorCode;
 use smallvec::SmallVec;
 
@@ -71,8 +71,8 @@ impl UndoLog {
     }
 
     /// Copies a key before a command that may change it. Returns `false` if that costs too much.
-    fn save(&mut self, db: &Db<'_>, name: &[u8], rule: CopyRule) -> bool {
-        let key = db.key(name);
+    fn save(&mut self, db: &Db<'_>, key: Key<'_>, rule: CopyRule) -> bool {
+        let name = key.bytes;
         let is_same = |copy: &SavedCopy| copy.db == db.index() && *copy.name == *name;
         if (!rule.is_write && !db.has_expired_data(&key))
             || self.keys.find(key.hash, is_same).is_some()
@@ -162,11 +162,12 @@ impl ExecutionContext<'_> {
         let limits = &admission.live.data.limits;
         let db = Db::new(self.node.keyspace, locked, self.conn.db, admission.now, policy, limits);
         log.is_complete = if let KeyShape::One(index) = info.shape {
-            argv.get(index.into()).is_none_or(|name| log.save(&db, name, rule))
+            let key = request.key.or_else(|| argv.get(index.into()).map(|name| db.key(name)));
+            key.is_none_or(|key| log.save(&db, key, rule))
         } else {
             let mut indexes = Vec::new();
             self.node.commands.registry().key_indexes(id, argv, &mut indexes).is_ok()
-                && indexes.iter().all(|index| log.save(&db, &argv[*index], rule))
+                && indexes.iter().all(|index| log.save(&db, db.key(&argv[*index]), rule))
         };
         log.is_complete
     }

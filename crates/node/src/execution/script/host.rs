@@ -26,8 +26,8 @@ use crate::execution::pipeline::{Admitted, Origin, Request, ScriptCaller, Stop};
 use crate::execution::undo::{is_limit_error, limit_error};
 use crate::node::Node;
 
-/// A script's time slice. Yielding costs a microsecond or two.
-const SLICE_MICROS: u64 = 100;
+/// A script's time slice. It lets the scripts of a job queue finish without being suspended.
+const SLICE_MICROS: u64 = 250;
 /// The longest slice of a script on a busy worker.
 const SLICE_MICROS_MAX: u64 = 5000;
 
