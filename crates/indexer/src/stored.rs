@@ -138,6 +138,9 @@ impl Search {
     /// # Errors
     /// If an index definition is invalid.
     pub fn apply_loaded(&self, stored: &StoredSearch) -> Result<(), SearchError> {
+        // At startup no barrier stops the scan. One that began for the first index would pass slots
+        // before it has published its position, and later indexes would count on it to visit them.
+        let _scan = self.indexing.lock();
         if self.cluster_version() > 0 {
             // The cluster's definitions take precedence.
             self.rebuild_all();
