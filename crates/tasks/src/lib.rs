@@ -4,12 +4,18 @@
 //! crates slow to build. These functions box their argument, so that it is compiled once, here.
 //! That costs an allocation per task and an indirect call per poll, so client connections use tokio
 //! directly.
+//!
+//! [`Ticker`] and [`Timer`] wake the tasks that run while a process is idle.
+
+mod timer;
 
 use std::any::Any;
 use std::pin::Pin;
 
 use tokio::runtime::Handle;
 use tokio::task::{JoinError, JoinHandle};
+
+pub use timer::{Ticker, Timer, sleep_until_tick, tick_after};
 
 type LocalTask = Pin<Box<dyn Future<Output = ()>>>;
 type SendTask = Pin<Box<dyn Future<Output = ()> + Send>>;
