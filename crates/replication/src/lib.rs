@@ -37,7 +37,7 @@ pub use log::{Boundary, Frame, Log, LogStatus, Retention, StreamPoint};
 pub use pacer::{Pacer, PacerLimits};
 pub use payload::{
     BadFrame, Framing, LinkDecoder, LinkEvent, Payload, PayloadProgress, STREAM_FRAME_HEADER_BYTES,
-    begin_stream_frame, end_stream_frame, push_ack_request_frame, push_stamp_frame,
+    push_ack_request_frame, push_stamp_frame, push_stream_header,
 };
 pub use peer::{Peer, RdbFilter, Replconf, parse_psync};
 pub use reader::{LogReader, ReaderHandle, ReaderLost};

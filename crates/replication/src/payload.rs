@@ -126,17 +126,10 @@ const FRAME_ACK_REQUEST: u8 = b'A';
 /// Bytes of a stream frame's header: its kind and four bytes of length.
 pub const STREAM_FRAME_HEADER_BYTES: usize = 5;
 
-/// Reserves a stream frame header at the end of `out`. Returns the start of the frame's body, for
-/// [`end_stream_frame`].
-pub fn begin_stream_frame(out: &mut Vec<u8>) -> usize {
-    out.extend_from_slice(&[FRAME_STREAM, 0, 0, 0, 0]);
-    out.len()
-}
-
-/// Writes the length of the frame whose stream bytes begin at `begin`.
-pub fn end_stream_frame(out: &mut [u8], begin: usize) {
-    let len = u32::try_from(out.len() - begin).expect("a frame is below 4 GiB");
-    out[begin - 4..begin].copy_from_slice(&len.to_be_bytes());
+/// Appends the header of a stream frame, which `bytes` of the stream must follow.
+pub fn push_stream_header(out: &mut Vec<u8>, bytes: usize) {
+    out.push(FRAME_STREAM);
+    out.extend_from_slice(&u32::try_from(bytes).expect("a frame is below 4 GiB").to_be_bytes());
 }
 
 /// Appends a frame with a stamp.
@@ -269,9 +262,8 @@ mod tests {
         ) {
             let mut bytes = Vec::new();
             for (stamp, part) in parts.iter().enumerate() {
-                let begin = begin_stream_frame(&mut bytes);
+                push_stream_header(&mut bytes, part.len());
                 bytes.extend_from_slice(part);
-                end_stream_frame(&mut bytes, begin);
                 push_ack_request_frame(&mut bytes);
                 push_stamp_frame(&mut bytes, stamp as u64, 1000, ReplOffset(stamp as u64));
             }

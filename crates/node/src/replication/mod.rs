@@ -17,6 +17,7 @@ pub mod handover;
 mod info;
 mod load;
 mod load_plan;
+mod output;
 mod pacing;
 pub mod session;
 mod snapshot;

@@ -1,7 +1,7 @@
 //! The master's side of a replica's link: the initial sync, then streaming the log.
 //!
 //! Runs as a task on the connection's worker. The task is woken at most once per batch of commands,
-//! and sends all new log bytes.
+//! and sends all new log bytes. A busy link batches them: see [`SendRate`].
 
 use std::io;
 use std::pin::Pin;
@@ -9,44 +9,45 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::Poll;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use slotward_commands::{CommandLookup, Flags};
 use slotward_encryption::SpoolFile;
 use slotward_failover::{LeaseAck, NodeEvent};
 use slotward_node_base::platform::random::random_id;
-use slotward_node_base::platform::stream::Stream;
 use slotward_node_base::services::clients::mark;
 use slotward_replication::{
-    LogReader, RdbFilter, Replconf, Resume, StreamPoint, begin_stream_frame, end_stream_frame,
-    push_ack_request_frame, push_stamp_frame,
+    LogReader, RdbFilter, Replconf, Resume, StreamPoint, push_ack_request_frame, push_stamp_frame,
+    push_stream_header,
 };
 use slotward_resp::{Args, CommandDecoder, Decoded, Limits};
+use slotward_tasks::{Ticker, Timer};
 use slotward_types::{Millis, ReplOffset};
 use socket2::SockRef;
 use tokio::sync::mpsc;
-use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at, timeout};
+use tokio::time::{Interval, MissedTickBehavior, interval_at, timeout};
 
 use crate::execution::conn::DetachedConnection;
 use crate::execution::worker::Worker;
 use crate::node::Node;
 use crate::persistence::snapshot::PreparedSnapshot;
 use crate::replication::bulk::RdbSender;
+use crate::replication::output::{Output, SendRate};
 use crate::replication::pacing::{StreamPacer, pace_full_sync};
 use crate::replication::snapshot::new_eof_mark;
 use crate::replication::{INDEXING_OPTION, KEEPALIVE};
 use crate::state::full_syncs::{Chunk, RdbBody, StartedSnapshot};
 use crate::state::replicas::{Replica, ReplicaState};
 
-/// Maximum log bytes copied and written at a time.
+/// Maximum log bytes written at a time.
 const CHUNK_BYTES: usize = 256 << 10;
 /// RDB bytes written before yielding to the worker's other connections.
 const WRITE_BYTES_PER_TURN: usize = 64 << 10;
 /// Maximum unparsed input. Replicas send only short commands.
 const INPUT_BYTES_MAX: usize = 64 << 10;
-/// Window for coalescing writes on a busy worker. Waking a replica costs more than copying short
-/// commands.
-const COALESCE_WINDOW: Duration = Duration::from_micros(500);
+/// How long writes are batched while the replica's acknowledgement is outstanding. The runtime's timer
+/// rounds this up to a millisecond.
+const ACK_WINDOW: Duration = Duration::from_micros(500);
 const TICK: Duration = Duration::from_secs(1);
 /// Timeout for an RDB-only replica to finish reading and close.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -116,6 +117,8 @@ pub async fn serve(detached: Rc<DetachedConnection>, request: SyncRequest) {
         has_acked: false,
         reports_indexing: false,
         ack_requested: None,
+        send_rate: SendRate::new(Instant::now()),
+        send_timer: Timer::default(),
         pacer: None,
         ticks: ticks(),
     };
@@ -145,7 +148,7 @@ pub async fn serve(detached: Rc<DetachedConnection>, request: SyncRequest) {
 
 /// The first tick is delayed, so that the sync reply precedes any keepalive.
 fn ticks() -> Interval {
-    let mut ticks = interval_at(Instant::now() + TICK, TICK);
+    let mut ticks = interval_at((Instant::now() + TICK).into(), TICK);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     ticks
 }
@@ -168,6 +171,8 @@ struct Session {
     reports_indexing: bool,
     /// The offset and time of the last acknowledgement request, if clients wait for it.
     ack_requested: Option<(ReplOffset, Instant)>,
+    send_rate: SendRate,
+    send_timer: Timer,
     /// Set once the replica streams the log.
     pacer: Option<StreamPacer>,
     ticks: Interval,
@@ -488,22 +493,22 @@ impl Session {
 
     async fn stream(&mut self, mut reader: LogReader) -> Result<(), SessionError> {
         let framed = self.replica.peer.member.is_some();
-        let mut out = Vec::new();
-        let mut written = 0;
+        let mut out = Output::default();
         let mut over_soft_since = None;
         let mut lag_before = u64::MAX;
         loop {
-            if written == out.len() {
-                out.clear();
-                written = 0;
+            if out.is_empty() {
+                reader.release();
                 self.fill(&mut reader, framed, &mut out)?;
-                self.replica.output_bytes.store(out.capacity() as u64, Ordering::Relaxed);
+                self.replica.output_bytes.store(out.memory_bytes() as u64, Ordering::Relaxed);
             }
-            match self.next_event(&reader, written < out.len()).await? {
+            match self.next_event(&reader, !out.is_empty()).await? {
                 Event::Received => self.receive()?,
-                Event::Writable => written += self.write_some(&out[written..])?,
+                Event::Writable => {
+                    self.on_written(count_written(out.write_to(&self.connection.stream))?)
+                }
                 Event::LogReady => {
-                    yield_to_coalesce(&reader, &mut lag_before, self.ack_requested.is_some()).await
+                    yield_to_clients(&reader, &mut lag_before, self.ack_requested.is_some()).await
                 }
                 Event::Notified => self.check_disconnect()?,
                 Event::Tick => self.check_lag(&reader, &mut over_soft_since)?,
@@ -516,7 +521,7 @@ impl Session {
         &mut self,
         reader: &mut LogReader,
         framed: bool,
-        out: &mut Vec<u8>,
+        out: &mut Output,
     ) -> Result<(), SessionError> {
         if framed && let Some(ping) = self.replica.pending_ping.lock().take() {
             let role = &self.node.role;
@@ -527,41 +532,47 @@ impl Session {
             } else {
                 slotward_replication::Freshness::NO_LEASE
             };
-            push_stamp_frame(out, ping.sent.0, ping.lease.0, end);
+            push_stamp_frame(&mut out.tail, ping.sent.0, ping.lease.0, end);
         }
         let is_nothing_new = reader.lag_bytes() == 0 && !reader.is_lost();
-        if is_nothing_new || self.coalesce_until(reader).is_some() {
+        if is_nothing_new || (out.is_empty() && self.batch_until(reader).is_some()) {
             return Ok(());
         }
-        let frame = framed.then(|| begin_stream_frame(out));
-        let read = reader.read(CHUNK_BYTES, out).map_err(|_| SessionError::TooFarBehind)?;
+        let bytes = reader.lag_bytes().min(CHUNK_BYTES as u64) as usize;
+        if framed {
+            push_stream_header(&mut out.tail, bytes);
+        }
+        out.add_log(reader, bytes, &self.connection.stream)
+            .map_err(|_| SessionError::TooFarBehind)?;
         // Bytes logged under a new replication ID must not reach a replica that knows only the old
         // ID, or its next partial resync would fail.
         self.check_disconnect()?;
         if let Some(pacer) = &mut self.pacer {
             pacer.on_sent(reader.position());
         }
-        if let Some(begin) = frame {
-            end_stream_frame(out, begin);
-            debug_assert!(read > 0, "stream frame must not be empty");
-            let is_awaited = self.node.in_sync.is_used(&self.node);
-            self.ack_requested = is_awaited.then(|| (reader.position(), Instant::now()));
-            if is_awaited {
-                push_ack_request_frame(out);
-            }
+        let now = Instant::now();
+        self.send_rate.on_send(now);
+        let is_awaited = framed && self.node.in_sync.is_used(&self.node);
+        self.ack_requested = is_awaited.then(|| (reader.position(), now));
+        if is_awaited {
+            push_ack_request_frame(&mut out.tail);
         }
         Ok(())
     }
 
-    /// While an acknowledgement is outstanding, new writes are batched for the next send. Returns
-    /// the deadline, which the runtime's timer rounds up to a millisecond.
-    fn coalesce_until(&self, reader: &LogReader) -> Option<Instant> {
-        let (offset, requested_at) = self.ack_requested?;
-        let until = requested_at + COALESCE_WINDOW;
-        let coalesces = self.replica.acked() < offset
-            && reader.lag_bytes() < CHUNK_BYTES as u64
-            && Instant::now() < until;
-        coalesces.then_some(until)
+    /// The time until which new writes are batched for the next send, if they are. Writes that
+    /// clients wait for are batched only while an acknowledgement is outstanding.
+    fn batch_until(&self, reader: &LogReader) -> Option<Instant> {
+        if reader.lag_bytes() >= CHUNK_BYTES as u64 {
+            return None;
+        }
+        let now = Instant::now();
+        if let Some((offset, requested_at)) = self.ack_requested {
+            let until = requested_at + ACK_WINDOW;
+            return (self.replica.acked() < offset && now < until).then_some(until);
+        }
+        let is_awaited = reader.position() < self.node.replication.replicas.awaited_offset();
+        self.send_rate.next_send(now).filter(|_| !is_awaited)
     }
 
     async fn next_event(
@@ -570,10 +581,14 @@ impl Session {
         has_pending_output: bool,
     ) -> Result<Event, SessionError> {
         let stream = &self.connection.stream;
-        let coalesce_until = self.coalesce_until(reader);
+        let batch_until = self.batch_until(reader).filter(|_| !has_pending_output);
+        let expects_ack = self.ack_requested.is_some();
         let log_ready = async {
-            if let Some(until) = coalesce_until {
-                tokio::time::sleep_until(until).await;
+            match batch_until {
+                // The acknowledgement nearly always comes first, and cancelling this timer is free.
+                Some(until) if expects_ack => tokio::time::sleep_until(until.into()).await,
+                Some(until) => self.send_timer.sleep_until(until).await,
+                None => {}
             }
             std::future::poll_fn(|context| {
                 if has_pending_output { Poll::Pending } else { reader.poll_ready(context) }
@@ -650,7 +665,7 @@ impl Session {
 
     /// Writes without blocking.
     fn write_some(&self, bytes: &[u8]) -> io::Result<usize> {
-        let written = try_write(&self.connection.stream, bytes)?;
+        let written = count_written(self.connection.stream.try_write(bytes))?;
         self.on_written(written);
         Ok(written)
     }
@@ -776,36 +791,24 @@ impl Session {
     }
 }
 
-/// Yields so that other connections' writes are coalesced into the next send. Yields only once if
-/// clients wait for the replica, and not at all if a large lag is growing.
-async fn yield_to_coalesce(reader: &LogReader, lag_before: &mut u64, is_awaited: bool) {
-    let is_small = |lag| lag < CHUNK_BYTES as u64;
-    let mut lag = reader.lag_bytes();
-    if !is_small(lag) {
-        if lag < *lag_before {
-            *lag_before = lag;
-            tokio::task::yield_now().await;
-        }
-        return;
-    }
-    *lag_before = u64::MAX;
-    let started_at = Instant::now();
-    loop {
+/// Lets the worker's other connections run before the next send: if clients wait for the replica, so
+/// that their writes share it, and between large sends, unless the lag is growing.
+async fn yield_to_clients(reader: &LogReader, lag_before: &mut u64, is_awaited: bool) {
+    let lag = reader.lag_bytes();
+    let should_yield = if lag < CHUNK_BYTES as u64 {
+        *lag_before = u64::MAX;
+        is_awaited
+    } else {
+        lag < std::mem::replace(lag_before, lag.min(*lag_before))
+    };
+    if should_yield {
         tokio::task::yield_now().await;
-        let new_lag = reader.lag_bytes();
-        if is_awaited
-            || new_lag == lag
-            || !is_small(new_lag)
-            || started_at.elapsed() > COALESCE_WINDOW
-        {
-            return;
-        }
-        lag = new_lag;
     }
 }
 
-fn try_write(stream: &Stream, bytes: &[u8]) -> io::Result<usize> {
-    match stream.try_write(bytes) {
+/// The bytes that a non-blocking write has taken.
+fn count_written(result: io::Result<usize>) -> io::Result<usize> {
+    match result {
         Ok(0) => Err(io::ErrorKind::WriteZero.into()),
         Ok(written) => Ok(written),
         Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(0),
@@ -816,7 +819,7 @@ fn try_write(stream: &Stream, bytes: &[u8]) -> io::Result<usize> {
 /// Appends periodic `PING`s to the stream, so that they also reach sub-replicas.
 pub(crate) async fn keep_alive(worker: Rc<Worker>) {
     let node = worker.node.clone();
-    let mut ticks = ticks();
+    let mut ticks = Ticker::new(TICK);
     let mut last_ping = Instant::now();
     let mut no_replicas_since = Instant::now();
     loop {

@@ -248,13 +248,14 @@ impl Streaming<'_> {
         loop {
             tokio::select! {
                 biased;
+                // First, so that short work sets no timer.
+                outcome = &mut applying => return outcome,
                 _ = self.progress_ticks.tick() => {
                     // A node that waits for a hung disk must leave the in-sync set.
                     if std::mem::replace(&mut reported, progress()) != reported {
                         acks.report_progress().await;
                     }
                 }
-                outcome = &mut applying => return outcome,
             }
         }
     }

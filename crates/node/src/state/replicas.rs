@@ -144,6 +144,8 @@ pub struct Replicas {
     write_limit_floor: AtomicU64,
     /// Notified when a write limit has changed.
     write_limit_notify: Notify,
+    /// Somebody waits for the replicas to get the log up to this offset.
+    awaited_offset: AtomicU64,
 }
 
 impl Replicas {
@@ -216,6 +218,18 @@ impl Replicas {
             self.write_limit_floor.fetch_min(limit, Ordering::Relaxed);
         }
         self.write_limit_notify.notify_waiters();
+    }
+
+    /// Makes the links send the log up to `offset` without batching it.
+    pub(crate) fn expedite(&self, offset: ReplOffset) {
+        // Not a maximum, because the log's offset can fall at a full sync.
+        self.awaited_offset.store(offset.0, Ordering::Relaxed);
+        self.connected.load().iter().for_each(|replica| replica.notify.notify_one());
+    }
+
+    /// The offset of the last call of [`Replicas::expedite`].
+    pub(crate) fn awaited_offset(&self) -> ReplOffset {
+        ReplOffset(self.awaited_offset.load(Ordering::Relaxed))
     }
 
     /// Disconnects all replicas, forcing a new handshake.

@@ -272,6 +272,12 @@ impl Replication {
     /// Requests an acknowledgement from all replicas.
     pub fn request_acks(&self) {
         self.append_control(&[b"REPLCONF", b"GETACK", b"*"]);
+        self.send_promptly();
+    }
+
+    /// Makes the replicas' links send what they are batching.
+    pub fn send_promptly(&self) {
+        self.replicas.expedite(self.offset());
     }
 
     /// Attaches a reader at the log's end for the AOF, activating the log on a master. Call inside
