@@ -427,8 +427,8 @@ const CHECKS: &[Check] = &[
     ("raft-election-min-ms", "raft-election-min-ms must be below raft-election-max-ms", |s| {
         s.raft_election_min_ms < s.raft_election_max_ms
     }),
-    ("raft-heartbeat-ms", "raft-heartbeat-ms must be at most half of raft-election-min-ms", |s| {
-        s.raft_heartbeat_ms * 2 <= s.raft_election_min_ms
+    ("raft-election-min-ms", "raft-election-min-ms must be at least 2", |s| {
+        s.raft_election_min_ms >= 2
     }),
     ("appendfilename", "appendfilename can't be a path, just a filename", |s| {
         is_plain_name(&s.appendfilename)

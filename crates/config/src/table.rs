@@ -174,8 +174,8 @@ settings! {
     io_uring: &'static str = "io-uring", "auto" => row(Choice(&["auto", "yes", "no"])).at_start();
     /// Whether I/O threads also read; in Slotward they always do.
     io_threads_do_reads: bool = "io-threads-do-reads", "yes" => row(Bool).at_start().stored();
-    /// Keep I/O threads active under low load.
-    io_threads_always_active: bool = "io-threads-always-active", "no" => row(Bool).stored().hidden();
+    /// Keep connections spread over all workers under light load, at a cost in CPU time.
+    io_threads_always_active: bool = "io-threads-always-active", "no" => row(Bool).hidden();
     /// Minimum number of I/O threads for zero-copy replies.
     min_io_threads_avoid_copy_reply: u32 = "min-io-threads-avoid-copy-reply", "7" =>
         row(Int(0, INT)).stored().hidden();
@@ -827,8 +827,8 @@ settings! {
     reconnect_wait_ms: u64 = "reconnect-wait-ms", "50" => row(Int(0, 60_000)).at_start();
     /// `strict` waits for the lease to expire even if the master appears to have crashed.
     fencing: &'static str = "fencing", "fast" => row(Choice(&["fast", "strict"])).at_start();
-    /// (Sentinel) milliseconds between the Raft leader's heartbeats.
-    raft_heartbeat_ms: u64 = "raft-heartbeat-ms", "50" => row(Int(1, 60_000)).at_start();
+    /// (Sentinel) milliseconds between Raft heartbeats, up to 2/3 of `raft-election-min-ms`.
+    raft_heartbeat_ms: u64 = "raft-heartbeat-ms", "100" => row(Int(1, 60_000)).at_start();
     /// (Sentinel) minimum Raft election timeout, in milliseconds.
     raft_election_min_ms: u64 = "raft-election-min-ms", "150" => row(Int(2, 600_000)).at_start();
     /// (Sentinel) maximum Raft election timeout, in milliseconds.

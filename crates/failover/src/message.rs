@@ -127,6 +127,14 @@ pub struct Heartbeat {
     pub disk: DiskStatus,
 }
 
+impl Heartbeat {
+    /// Whether nothing but the sender's offsets has changed since `last`.
+    pub(crate) fn repeats(&self, last: &Heartbeat) -> bool {
+        let history = ReplPosition { offset: self.history.offset, ..last.history };
+        *self == Heartbeat { seq: self.seq, history, written: self.written, ..last.clone() }
+    }
+}
+
 /// A message from a node to a sentinel, on the node's stream.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ToSentinel {

@@ -9,6 +9,7 @@ use slotward_auth::{Announcement, Credentials, Key, Listener, MemberKeyStatus, M
 use slotward_config::Settings;
 use slotward_failover::{Entry, StreamId};
 use slotward_proto::control::AuthAnnouncement;
+use slotward_tasks::Ticker;
 use slotward_tls::Reloader;
 use slotward_topology::{SharedStateKind, Topology};
 use slotward_types::NodeId;
@@ -139,6 +140,7 @@ impl Authenticator {
         // Otherwise any client could make itself a member with `SENTINEL SET … auth-pass`.
         let trusts_clients = crate::resp::requires_login(&config.settings);
         let mut reloader = Reloader::new(config.settings.settings());
+        let mut ticker = Ticker::new(INTERVAL);
         loop {
             if trusts_clients {
                 let settings = watched.with(|state| Arc::clone(state.config.settings()));
@@ -165,7 +167,7 @@ impl Authenticator {
             {
                 self.update_keys(&group, &view).await;
             }
-            tokio::time::sleep(INTERVAL).await;
+            ticker.tick().await;
         }
     }
 

@@ -206,7 +206,7 @@ impl Default for SentinelConfig {
             security: None,
             keyring: Arc::default(),
             clients_max: 10_000,
-            raft_heartbeat_ms: 50,
+            raft_heartbeat_ms: 100,
             raft_election_ms: (150, 300),
             timing: None,
         }
@@ -234,7 +234,7 @@ pub enum InvalidConfig {
     #[error("no address to listen on")]
     NoBind,
     #[error(
-        "expected 0 < heartbeat < minimum < maximum election timeout, got {0} ms heartbeat, {1} to {2} ms"
+        "expected 0 < heartbeat and 1 < minimum < maximum election timeout, got {0} ms heartbeat, {1} to {2} ms"
     )]
     Election(u64, u64, u64),
     #[error("{0} of '{1}' cannot be run: {2} is missing or not executable")]
@@ -253,7 +253,7 @@ impl SentinelConfig {
             return Err(InvalidConfig::NoBind);
         }
         let (min, max) = self.raft_election_ms;
-        if !(self.raft_heartbeat_ms > 0 && self.raft_heartbeat_ms < min && min < max) {
+        if !(self.raft_heartbeat_ms > 0 && 1 < min && min < max) {
             return Err(InvalidConfig::Election(self.raft_heartbeat_ms, min, max));
         }
         if let Some(timing) = &self.timing {

@@ -35,7 +35,7 @@ use stop::{GracefulStop, RunState};
 /// Grace period for receiving only stale topologies, as happens while a starting sentinel replays
 /// its log.
 const STALE_TOPOLOGY_GRACE: Millis = Millis(1000);
-/// The period after a master starts serving in which its first write triggers an immediate
+/// The period after a promoted master starts serving in which its first write triggers an immediate
 /// heartbeat.
 const FIRST_WRITE_WAIT: Millis = Millis(10_000);
 
@@ -905,10 +905,11 @@ impl NodeMachine {
                 self.announced_lease = Some((epoch, until));
                 self.discharge_promises(epoch);
                 self.heartbeat_due = true;
-                let report_deadline = now + FIRST_WRITE_WAIT;
-                self.first_write = Some(FirstWrite {
+                let promotion = self.shard().and_then(|shard| shard.last_promotion());
+                let is_promoted = promotion.is_some_and(|promotion| promotion.epoch == epoch);
+                self.first_write = is_promoted.then_some(FirstWrite {
                     last_write_offset: data.last_write_offset,
-                    deadline: report_deadline,
+                    deadline: now + FIRST_WRITE_WAIT,
                 });
                 effects.push(NodeEffect::AcceptWrites { epoch, until });
             }

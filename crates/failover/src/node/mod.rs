@@ -74,6 +74,8 @@ pub struct NodeConfig {
     pub replica_count: usize,
     /// The last topology accepted by an earlier incarnation. Topologies behind it are ignored.
     pub last_topology: Option<Arc<Topology>>,
+    /// Periodic heartbeats are due at multiples of their interval from this time.
+    pub heartbeat_origin: Millis,
 }
 
 /// An input to the node's state machine.

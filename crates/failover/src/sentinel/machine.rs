@@ -27,6 +27,8 @@ use crate::promise_for;
 
 /// The interval between health broadcasts.
 const HEALTH_INTERVAL: Millis = Millis(1000);
+/// The interval at which a sentinel that is not the leader repeats an unchanged broadcast.
+const FOLLOWER_HEALTH_REPEAT: Millis = Millis(5000);
 /// The interval grows by `HEALTH_INTERVAL` per this many nodes, because the traffic is quadratic.
 /// Important changes are sent immediately.
 const NODES_PER_HEALTH_INTERVAL: u64 = 100;
@@ -37,6 +39,9 @@ const LARGE_CLUSTER_NODES: usize = 200;
 const SAVE_OFFSETS_INTERVAL: Millis = Millis(1000);
 /// Minimum interval between scans of all nodes that are triggered only by heartbeats.
 const HEARTBEAT_BATCH_WINDOW: Millis = Millis(5);
+/// A replica needs no lease, so only one in this many of its unchanged heartbeats gets a reply. A
+/// lease, and so `down_after`, spans at least four.
+const REPLICA_HEARTBEATS_PER_ACK: u64 = 3;
 /// The time of the last change of voters, if there was none.
 const NEVER: Millis = Millis(0);
 
@@ -87,8 +92,13 @@ pub struct SentinelMachine {
     next_vote_at: Millis,
     vote_now: bool,
     next_health_at: Millis,
+    /// The last health broadcast, and its time.
+    last_health: Option<(Arc<Health>, Millis)>,
     /// The time of the last scan of all nodes.
     scanned_at: Millis,
+    /// Whether an event that matters has arrived since that scan.
+    has_news: bool,
+    next_timeout: Millis,
     last_id: u64,
 }
 
@@ -125,7 +135,10 @@ impl SentinelMachine {
             next_vote_at: now,
             vote_now: false,
             next_health_at: now,
+            last_health: None,
             scanned_at: Millis(0),
+            has_news: false,
+            next_timeout: now,
             last_id: 0,
         }
     }
@@ -133,12 +146,15 @@ impl SentinelMachine {
     /// Processes one event.
     pub fn step(&mut self, now: Millis, event: SentinelEvent, effects: &mut Vec<SentinelEffect>) {
         let batch_window = self.batch_window(&event);
+        // A heartbeat counts only if it reports a change.
+        self.has_news |= !matches!(event, SentinelEvent::FromNode(_, ToSentinel::Heartbeat(_)));
         self.detect_stall(now);
         self.on_event(now, event, effects);
         if now.since(self.scanned_at) < batch_window {
             return;
         }
         self.scanned_at = now;
+        self.has_news = false;
         self.detect_failures(now, effects);
         self.persist(effects);
         self.vote(now, effects);
@@ -163,6 +179,21 @@ impl SentinelMachine {
             }
             _ => Millis(0),
         }
+    }
+
+    /// Whether nothing is pending, so that a [`SentinelEvent::Tick`] is needed only once per heartbeat
+    /// interval and at [`SentinelMachine::next_timeout`].
+    pub fn is_steady(&self) -> bool {
+        !self.has_news
+            && self.pending_persist.is_none()
+            && self.votes.is_empty()
+            && self.awaiting_serve.is_empty()
+            && !self.leader_state.as_ref().is_some_and(LeaderState::has_work)
+    }
+
+    /// No silent node times out before this time.
+    pub fn next_timeout(&self) -> Millis {
+        self.next_timeout
     }
 
     /// The last applied topology.
@@ -386,7 +417,13 @@ impl SentinelMachine {
             leader_topology: self.leader_state.as_ref().map(|_| self.topology.version),
         };
         let node = beat.from.node;
-        effects.push(SentinelEffect::ToNode(node, ToNode::Ack(ack)));
+        let last = self.nodes.get(&node).and_then(|watched| watched.heartbeat.as_ref());
+        let is_repeat = last.is_some_and(|last| beat.repeats(last));
+        self.has_news |= !is_repeat;
+        let is_replica = beat.role == NodeRole::Replica;
+        if !(is_replica && is_repeat) || beat.seq.is_multiple_of(REPLICA_HEARTBEATS_PER_ACK) {
+            effects.push(SentinelEffect::ToNode(node, ToNode::Ack(ack)));
+        }
         if beat.topology < self.topology.version {
             let topology = ToNode::Topology(Arc::clone(&self.topology));
             effects.push(SentinelEffect::ToNode(node, topology));
@@ -639,6 +676,7 @@ impl SentinelMachine {
     fn detect_failures(&mut self, now: Millis, effects: &mut Vec<SentinelEffect>) {
         let topology = Arc::clone(&self.topology);
         let is_learner = self.is_learner();
+        self.next_timeout = now + topology.timing.down_after;
         for node in topology.nodes.values() {
             let listening_since = self.listening_since;
             let watched = self
@@ -647,8 +685,11 @@ impl SentinelMachine {
                 .or_insert_with(|| WatchedNode::new(now, node.incarnation));
             // Nodes do not connect to an embedded sentinel that has no vote.
             let expects_heartbeats = !is_learner || watched.stream.is_some();
-            let is_silent =
-                expects_heartbeats && watched.is_timed_out(now, listening_since, &topology.timing);
+            let timeout = watched.timeout(listening_since, &topology.timing);
+            if now < timeout {
+                self.next_timeout = self.next_timeout.min(timeout);
+            }
+            let is_silent = expects_heartbeats && now >= timeout;
             let down = is_silent || watched.has_exited(now);
             if down != watched.sdown {
                 watched.sdown = down;
@@ -866,6 +907,15 @@ impl SentinelMachine {
         let scale = (self.topology.nodes.len() as u64).div_ceil(NODES_PER_HEALTH_INTERVAL).max(1);
         self.next_health_at = now + Millis(HEALTH_INTERVAL.0 * scale);
         let health = Arc::new(self.health());
+        // The leader's broadcasts already correct any node that another sentinel has misinformed.
+        let is_follower = self.leader.is_some_and(|leader| leader != self.id);
+        let is_recent = |(last, at): &(Arc<Health>, Millis)| {
+            *last == health && now.since(*at) < FOLLOWER_HEALTH_REPEAT
+        };
+        if is_follower && self.last_health.as_ref().is_some_and(is_recent) {
+            return;
+        }
+        self.last_health = Some((Arc::clone(&health), now));
         for &node in self.streams.values() {
             effects.push(SentinelEffect::ToNode(node, ToNode::Health(Arc::clone(&health))));
         }

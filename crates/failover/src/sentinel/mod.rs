@@ -37,7 +37,7 @@ pub type MasterOffsets = BTreeMap<ShardId, (Epoch, ReplOffset)>;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum SentinelEvent {
     /// A timer tick: at least every 10 ms while a stream is closed, otherwise four times per
-    /// heartbeat.
+    /// heartbeat, unless the machine [is steady](SentinelMachine::is_steady).
     Tick,
     /// A node opened a stream (replaces an older one of the same node).
     StreamOpened(StreamId, Member),

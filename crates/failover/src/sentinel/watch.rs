@@ -147,15 +147,10 @@ impl WatchedNode {
         }
     }
 
-    /// Whether heartbeats have timed out. `listening_since` is the time this sentinel started or
+    /// The time at which heartbeats time out. `listening_since` is the time this sentinel started or
     /// last resumed from a stall.
-    pub(super) fn is_timed_out(
-        &self,
-        now: Millis,
-        listening_since: Millis,
-        timing: &Timing,
-    ) -> bool {
-        now.since(self.last_seen.max(listening_since)) >= timing.down_after
+    pub(super) fn timeout(&self, listening_since: Millis, timing: &Timing) -> Millis {
+        self.last_seen.max(listening_since) + timing.down_after
     }
 
     /// Whether this incarnation is connected and has sent a recent heartbeat.

@@ -16,6 +16,7 @@ use slotward_node_base::services::acl::draft::Draft;
 use slotward_node_base::services::acl::files::{cache_path, parse_cluster_users};
 use slotward_node_base::services::acl::requirepass::password_rules;
 use slotward_resp::OwnedArgs;
+use slotward_tasks::Ticker;
 use slotward_topology::{SharedState, SharedStateKind};
 use tokio::sync::oneshot;
 
@@ -103,8 +104,9 @@ async fn change_as<T>(
 /// Background task that propagates the password from `CONFIG SET requirepass` to all nodes when
 /// due.
 pub async fn propagate_password(node: Arc<Node>) {
+    let mut ticker = Ticker::new(Duration::from_secs(1));
     loop {
-        tokio::time::sleep(Duration::from_secs(1)).await;
+        ticker.tick().await;
         if node.acl.is_password_due() {
             let _ignored =
                 change_as(&node, (0, "CONFIG SET requirepass".to_owned()), false, |_| Ok(())).await;

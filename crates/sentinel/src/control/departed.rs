@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use slotward_failover::Entry;
+use slotward_tasks::Ticker;
 use slotward_topology::Node;
 use slotward_types::NodeId;
 
@@ -18,8 +19,9 @@ const BATCH_MAX: usize = 100;
 
 /// Runs for the sentinel's lifetime. Acts only on the leader.
 pub(crate) async fn forget_departed_nodes(control: Control) {
+    let mut ticker = Ticker::new(CHECK_INTERVAL);
     loop {
-        tokio::time::sleep(CHECK_INTERVAL).await;
+        ticker.tick().await;
         let Some(view) = control.view().await else { return };
         for (by, node) in stale_nodes(&view).into_iter().take(BATCH_MAX) {
             // If rejected, the next pass retries if needed.
@@ -57,8 +59,9 @@ fn is_replaced(view: &SentinelView, node: &Node) -> bool {
 
 /// Runs for the lifetime of a standalone sentinel. Acts only on the leader.
 pub(crate) async fn forget_retired_sentinels(group: Group, peers: Peers) {
+    let mut ticker = Ticker::new(CHECK_INTERVAL);
     loop {
-        tokio::time::sleep(CHECK_INTERVAL).await;
+        ticker.tick().await;
         let status = group.status();
         let learners = status.members.into_keys().filter(|id| !status.voters.contains(id));
         let stopped = learners

@@ -22,7 +22,7 @@ mod voters;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use slotward_failover::{
     ClusterEvent, Entry, EventKind, FailoverRequest, NodeStatus, ProposalId, SentinelConfig,
@@ -30,11 +30,12 @@ use slotward_failover::{
 };
 use slotward_proto::control::SentinelMessage;
 use slotward_proto::{FromSentinel, InvalidMessage};
+use slotward_tasks::{Timer, tick_after};
 use slotward_topology::{Features, Health, Timing, Topology};
 use slotward_types::{Incarnation, Millis, NodeId};
 use tokio::sync::{broadcast, mpsc, oneshot};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 
 use crate::raft::{ClusterHistory, Group, GroupId, RaftId, Status, history_entry};
 
@@ -351,6 +352,7 @@ pub(crate) async fn run(
     let mut status = task.context.group.watch();
     status.mark_changed();
     let mut last_tick = Instant::now();
+    let mut timer = Timer::default();
     loop {
         tokio::select! {
             // The topologies first: see the invariant above.
@@ -364,27 +366,35 @@ pub(crate) async fn run(
                 Some(message) => task.on_message(message),
                 None => return,
             },
-            () = tokio::time::sleep_until(last_tick + task.tick_interval()) => {
+            () = timer.sleep_until(task.next_tick(last_tick)) => {
                 last_tick = Instant::now();
                 task.step(SentinelEvent::Tick);
                 task.update_features();
                 task.propose_timing(clock::now());
-                task.flush_history(); task.resume_handovers();
+                task.flush_history();
+                task.resume_handovers();
             }
         }
     }
 }
 
 impl Task {
+    /// The time of the next tick. A silent node is noticed on time, however rare the ticks are.
+    fn next_tick(&self, last: Instant) -> Instant {
+        let until_timeout =
+            Duration::from_millis(self.machine.next_timeout().since(clock::now()).0);
+        tick_after(last, self.tick_interval()).min(Instant::now() + until_timeout)
+    }
+
     /// Returns the current tick interval.
     fn tick_interval(&self) -> Duration {
         let heartbeat = Duration::from_millis(self.machine.topology().timing.heartbeat.0);
-        match (clock::now() < self.fast_tick_until, self.is_voter) {
-            (true, _) => TICK_FAST,
-            (false, true) => heartbeat / 4,
-            // No decision depends on a non-voter.
-            (false, false) => heartbeat,
+        if clock::now() < self.fast_tick_until {
+            return TICK_FAST;
         }
+        // No decision depends on a non-voter.
+        let is_steady = !self.is_voter || (self.handovers.is_empty() && self.machine.is_steady());
+        if is_steady { heartbeat } else { heartbeat / 4 }
     }
 
     fn on_message(&mut self, message: Message) {

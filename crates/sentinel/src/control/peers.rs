@@ -9,10 +9,11 @@ use slotward_failover::{ClusterEvent, EventKind, PeerMessage, SentinelId};
 use slotward_proto::control::PeerEnvelope;
 use slotward_proto::control::control_client::ControlClient;
 use slotward_proto::raft::raft_client::RaftClient;
+use slotward_tasks::Ticker;
 use slotward_topology::Topology;
 use slotward_types::host_port;
 use tokio::sync::Semaphore;
-use tokio::time::{MissedTickBehavior, timeout};
+use tokio::time::timeout;
 use tonic::transport::Channel;
 
 use super::Control;
@@ -96,10 +97,8 @@ impl Peers {
     /// all members; the others ping only the voters, since all-to-all traffic would dominate with a
     /// sentinel in every node.
     pub(crate) async fn watch(self, group: Group, control: Control) {
-        let mut ticks = tokio::time::interval(HELLO_INTERVAL);
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut ticker = Ticker::new(HELLO_INTERVAL);
         loop {
-            ticks.tick().await;
             group.scale_timeouts_to_rtt();
             let Status { is_leader: leading, mut members, voters, .. } = group.status();
             members.retain(|id, _| *id != group.raft_id() && (leading || voters.contains(id)));
@@ -114,6 +113,7 @@ impl Peers {
                 self.set_down(&control, &view.topology, id, &member, down);
                 slotward_tasks::spawn(self.clone().send_hello(group.clone(), id, member));
             }
+            ticker.tick().await;
         }
     }
 

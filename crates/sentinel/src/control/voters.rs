@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use slotward_tasks::Ticker;
 use slotward_types::host_port;
 
 use super::{Control, SentinelView};
@@ -18,8 +19,9 @@ const VOTER_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) async fn assign(group: Group, control: Control) {
     let mut log = RateLimitedLog::new(Duration::from_secs(30));
     let mut nodes = 0;
+    let mut ticker = Ticker::new(CHECK_INTERVAL);
     loop {
-        tokio::time::sleep(CHECK_INTERVAL).await;
+        ticker.tick().await;
         let Some(view) = control.view().await else { return };
         let nodes_before = std::mem::replace(&mut nodes, view.topology.nodes.len());
         if !view.group.is_leader {

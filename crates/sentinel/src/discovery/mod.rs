@@ -20,6 +20,7 @@ use std::time::Duration;
 
 use slotward_redis_sentinel::Address;
 use slotward_resp::{KnownError, Value};
+use slotward_tasks::Ticker;
 use tokio::task::JoinHandle;
 
 use crate::config::Monitor;
@@ -62,6 +63,7 @@ impl Discovery {
     /// Runs the discovery tasks of each monitored group until shutdown.
     pub(crate) async fn run(self) {
         let mut running: BTreeMap<String, [JoinHandle<()>; 3]> = BTreeMap::new();
+        let mut ticker = Ticker::new(CHECK_INTERVAL);
         loop {
             // If a group was removed and quickly added again, restart all its tasks.
             running.retain(|_, tasks| {
@@ -85,7 +87,7 @@ impl Discovery {
                 ];
                 running.insert(monitor.name, tasks);
             }
-            tokio::time::sleep(CHECK_INTERVAL).await;
+            ticker.tick().await;
         }
     }
 

@@ -24,6 +24,7 @@ use super::log::LogStore;
 use super::machine::{OnApplied, StateMachine};
 use super::membership::{KnownPeers, is_running};
 use super::network::Network;
+use super::pace::{self, LeaderContact};
 use super::{Member, Proposal, Raft, RaftId, RaftOutcome, TypeConfig, WalError, ledger};
 use crate::addresses::AddressBook;
 use crate::config::EmbeddedMode;
@@ -171,6 +172,7 @@ pub(super) struct Inner {
     pub(super) rollback_log: Mutex<RateLimitedLog>,
     /// The highest term that another member has reported.
     pub(super) highest_term: AtomicU64,
+    pub(super) leader_contact: LeaderContact,
     raft: Raft,
     pub(super) log: LogStore,
     /// The last log index at startup.
@@ -241,6 +243,7 @@ impl Group {
             known_peers: Mutex::default(),
             repeated_joins: Mutex::default(),
             failure,
+            leader_contact: LeaderContact::default(),
             raft,
             log,
             log_end,
@@ -256,6 +259,7 @@ impl Group {
         slotward_tasks::spawn(self.clone().maintain_membership());
         slotward_tasks::spawn(self.clone().run_maintenance());
         slotward_tasks::spawn(self.clone().watch_disk());
+        slotward_tasks::spawn(self.clone().pace());
     }
 
     /// This sentinel.
@@ -368,7 +372,7 @@ pub(crate) fn raft_id(member: &Member) -> RaftId {
 fn raft_config(config: &GroupConfig) -> Result<Config, String> {
     let raft = Config {
         cluster_name: "slotward".into(),
-        heartbeat_interval: config.heartbeat_ms,
+        heartbeat_interval: pace::heartbeat_ms(config.heartbeat_ms, config.election_ms.0),
         election_timeout_min: config.election_ms.0,
         election_timeout_max: config.election_ms.1,
         install_snapshot_timeout: 10_000,

@@ -14,6 +14,7 @@ mod log;
 mod machine;
 mod membership;
 mod network;
+mod pace;
 mod rebuild;
 mod retirement;
 mod rtt;

@@ -1,6 +1,7 @@
 //! The Raft gRPC service: handles other members' requests.
 
 use std::sync::Arc;
+use std::time::Instant;
 
 use openraft::Snapshot;
 use openraft::raft::{AppendEntriesRequest, VoteRequest};
@@ -65,7 +66,12 @@ impl RaftService for Group {
         let request: AppendEntriesRequest<TypeConfig> = self.request(request.get_ref()).await?;
         self.check_generation(&request.vote)?;
         self.check_not_rolled_back(&request)?;
-        respond(&self.raft().append_entries(request).await.map_err(internal_error)?)
+        let received_at = Instant::now();
+        let response = self.raft().append_entries(request).await.map_err(internal_error)?;
+        if response.is_success() {
+            self.inner.leader_contact.record(received_at);
+        }
+        respond(&response)
     }
 
     async fn vote(&self, request: Request<RaftMessage>) -> RpcResult<RaftMessage> {

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use openraft::ChangeMembers;
 use openraft::async_runtime::WatchReceiver;
+use slotward_tasks::Ticker;
 use tokio::time::timeout;
 
 use super::RaftId;
@@ -21,8 +22,9 @@ const LOG_BYTES_MAX: usize = 8 << 20;
 impl Group {
     /// Runs as long as the sentinel does.
     pub(super) async fn run_maintenance(self) {
+        let mut ticker = Ticker::new(INTERVAL);
         loop {
-            tokio::time::sleep(INTERVAL).await;
+            ticker.tick().await;
             self.store_features().await;
             self.compact().await;
             if self.status().is_leader {
@@ -41,8 +43,9 @@ impl Group {
     /// all disks are equally slow, no voter is ahead for long. Runs as long as the sentinel does.
     pub(super) async fn watch_disk(self) {
         let mut ahead_since: Option<Instant> = None;
+        let mut ticker = Ticker::new(INTERVAL);
         loop {
-            tokio::time::sleep(INTERVAL).await;
+            ticker.tick().await;
             let ahead = self.voters_ahead_of_disk();
             if ahead.is_empty() || !self.status().is_leader {
                 ahead_since = None;

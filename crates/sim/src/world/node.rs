@@ -44,6 +44,7 @@ impl World {
             handover_timeout: Millis(5000),
             replica_count: 0,
             last_topology: None,
+            heartbeat_origin: self.local_time(proc),
         };
         NodeMachine::new(self.local_time(proc), config)
     }

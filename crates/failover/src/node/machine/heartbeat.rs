@@ -34,7 +34,9 @@ impl NodeMachine {
             return;
         }
         self.heartbeat_due = false;
-        self.next_heartbeat_at = now + self.timing.heartbeat;
+        let interval = self.timing.heartbeat.0;
+        let late_by = (now.0 + interval - self.config.heartbeat_origin.0 % interval) % interval;
+        self.next_heartbeat_at = now + Millis(interval - late_by);
         if let RoleState::Master(master) = &self.role_state {
             effects.push(NodeEffect::PingReplicas(LeasePing {
                 from: self.member(),

@@ -101,6 +101,7 @@ mod tests {
             handover_timeout: Millis(0),
             replica_count: 0,
             last_topology: None,
+            heartbeat_origin: Millis(0),
         }
     }
 

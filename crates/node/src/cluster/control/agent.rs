@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use slotward_config::SentinelAddress;
 use slotward_encryption::key_store;
@@ -20,12 +20,12 @@ use slotward_node_base::platform::clock;
 use slotward_node_base::services::disk_health::DiskUser;
 use slotward_proto::control::NodeMessage;
 use slotward_system::LogContext;
+use slotward_tasks::{Timer, tick_after};
 use slotward_topology::{
     Health, PromotionRecord, ReleasedGroup, ShardId, SharedStateKind, Topology,
 };
 use slotward_types::{Epoch, Incarnation, Millis, ReplOffset};
 use tokio::sync::{mpsc, oneshot, watch};
-use tokio::time::Instant;
 
 use super::emptied::EmptyShardTracker;
 use super::orders::{self, DataPlaneControl, Order};
@@ -218,9 +218,18 @@ pub(super) async fn run(params: AgentParams) {
     handle_inputs(agent, inbox).await;
 }
 
+/// A time at which a heartbeat is due, such that heartbeats leave at the ticks that all processes
+/// share. It is half a [`TICK`] early, because the agent rounds up to its next one.
+pub(super) fn heartbeat_origin() -> Millis {
+    let now = Instant::now();
+    let delay = tick_after(now + TICK, Duration::from_secs(1)) - now - TICK / 2;
+    clock::boot_now() + Millis(delay.as_millis() as u64)
+}
+
 /// Drives the agent until the node stops or is released.
 async fn handle_inputs(mut agent: Agent, mut inbox: mpsc::UnboundedReceiver<Input>) {
     let mut last_tick = Instant::now();
+    let mut timer = Timer::default();
     loop {
         // Pause while a worker is stuck, so that sentinels and replicas see the node as hung.
         while agent.node.process.stalls.is_stuck() {
@@ -231,7 +240,7 @@ async fn handle_inputs(mut agent: Agent, mut inbox: mpsc::UnboundedReceiver<Inpu
                 Some(Input::Released) | None => return,
                 Some(input) => agent.on_input(input),
             },
-            () = tokio::time::sleep_until(agent.next_tick(last_tick)) => {
+            () = timer.sleep_until(agent.next_tick(last_tick)) => {
                 last_tick = Instant::now();
                 agent.on_tick();
             }
@@ -277,7 +286,8 @@ impl Agent {
             _ => Millis(0),
         };
         let orphans = last + Duration::from_millis(ORPHAN_CHECK_INTERVAL.0);
-        (Instant::now() + Duration::from_millis(idle.0)).clamp(last + TICK, orphans)
+        let due = if idle.0 == 0 { last } else { Instant::now() + Duration::from_millis(idle.0) };
+        tick_after(due.min(orphans), TICK)
     }
 
     fn on_tick(&mut self) {
@@ -726,13 +736,13 @@ impl Agent {
         });
     }
 
-    /// Returns the sentinels, connected ones first.
+    /// Returns the sentinels: first those that answer, then those that are only connected.
     fn sentinels_connected_first(&self) -> Vec<Sentinel> {
-        let open = |sentinel: &Sentinel| {
-            self.streams.values().any(|stream| stream.address == *sentinel.name())
-        };
         let mut all = self.sentinels.clone();
-        all.sort_by_key(|sentinel| !open(sentinel));
+        all.sort_by_key(|sentinel| {
+            let stream = self.streams.values().find(|stream| stream.address == *sentinel.name());
+            (stream.is_none(), stream.is_some_and(Stream::is_silent))
+        });
         all
     }
 

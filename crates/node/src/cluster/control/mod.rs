@@ -490,6 +490,7 @@ fn connect(
         state: file.state(),
         history_epoch: saved.map_or(Epoch(0), |(_, epoch)| epoch),
         lag_bytes_max: LAG_BYTES_MAX,
+        heartbeat_origin: agent::heartbeat_origin(),
         handover_timeout: Millis(HANDOVER_TIMEOUT.as_millis() as u64),
         replica_count: if node.is_cluster() { 0 } else { node.replication.replicas.all().len() },
     };

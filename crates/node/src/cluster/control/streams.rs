@@ -46,6 +46,8 @@ const BULK_THRESHOLD_BYTES: usize = 16 << 10;
 const BYTES_PER_SECOND: usize = 64 << 10;
 /// Maximum number of unacknowledged heartbeats tracked.
 const UNACKED_MAX: usize = 64;
+/// A replica's heartbeats are answered in threes, and some more may be on their way.
+const SILENT_AFTER_HEARTBEATS: usize = 6;
 const RTT_SAMPLES: usize = 8;
 
 const CLOSED_HINT: &str = "it closed the connection. If this persists, check masterauth, cluster-secret, tls-cluster and \
@@ -80,6 +82,12 @@ impl Stream {
         if self.outbox.try_send(message).is_err() {
             tracing::debug!("send queue for sentinel {} is full", self.address);
         }
+    }
+
+    /// Whether the sentinel has ignored several heartbeats. If it hangs, its stream stays open until
+    /// the keepalive fails.
+    pub(super) fn is_silent(&self) -> bool {
+        self.unacked.len() > SILENT_AFTER_HEARTBEATS
     }
 
     /// Records the acknowledgement of heartbeat `seq`.
@@ -398,6 +406,17 @@ pub(super) async fn propose(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_sentinel_is_silent_until_it_answers_a_recent_heartbeat() {
+        let (outbox, _inbox) = mpsc::channel(1);
+        let mut stream = Stream::new("s:1".into(), outbox);
+        stream.unacked = (1..=12).map(|seq| (seq, Instant::now())).collect();
+        stream.on_ack(1);
+        assert!(stream.is_silent());
+        stream.on_ack(9);
+        assert!(!stream.is_silent());
+    }
 
     #[test]
     fn round_trip_is_the_fastest_sample() {
