@@ -2,6 +2,7 @@
 
 import random
 import time
+import zlib
 
 from support import certificates, harness
 from support.disks import Disk
@@ -80,6 +81,9 @@ class Deployment:
             self.disks[node] = Disk(node)
         options = ["--maxmemory", self.maxmemory, "--maxmemory-policy", scenario.policy, *self.key_options,
                    "--io-threads", harness.PRODUCTION_WORKERS if scenario.workers else 1, *self.settings]
+        if scenario.workers and zlib.crc32(scenario.name.encode()) % 2:
+            # Half of the scenarios let connections gather, and the others keep all workers in use.
+            options += ["--io-threads-always-active", "no"]
         if scenario.tier:
             options += ["--tier-dir", "tier", "--tier-size", self.tier_size]
         if scenario.aof:

@@ -88,7 +88,7 @@ pub fn run(
     control::start(&node)?;
     node.persistence.loading.end();
     start_tasks(&node, &settings, secrets);
-    crate::watchdog::start(&node)?;
+    crate::watchdog::start(&node, &threads)?;
     defrag::start(&node)?;
     let port = settings.port;
     listen::serve(&node, listeners)?;
@@ -99,8 +99,8 @@ pub fn run(
     Control::of(&node).sentinel_host.stop();
     node.process.shutdown.begin();
     node.network.listen_sockets.close();
-    for thread in threads {
-        anyhow::ensure!(thread.join().is_ok(), "a worker panicked");
+    for worker in threads {
+        anyhow::ensure!(worker.thread.join().is_ok(), "a worker panicked");
     }
     aof::finish(&node);
     node.features.iter().for_each(|feature| feature.stop(&node));
@@ -264,10 +264,7 @@ fn random_seed() -> anyhow::Result<[u64; 4]> {
     Ok(seed)
 }
 
-fn start_workers(
-    node: &Arc<Node>,
-    workers: usize,
-) -> anyhow::Result<Vec<std::thread::JoinHandle<()>>> {
+fn start_workers(node: &Arc<Node>, workers: usize) -> anyhow::Result<Vec<worker::WorkerThread>> {
     let mut inboxes = Vec::new();
     let mut receivers = Vec::new();
     // One extra worker, the applier, serves no connections and applies the master's stream.

@@ -18,6 +18,8 @@ use slotward_node_base::platform::clock;
 use slotward_node_base::services::balance::Balancer;
 use slotward_node_base::services::client_eviction;
 use slotward_node_base::services::clients::{Client, mark};
+use slotward_node_base::services::gather::Gatherer;
+use slotward_tasks::Ticker;
 use slotward_types::Millis;
 
 use crate::connections::unauthenticated::Unauthenticated;
@@ -39,11 +41,13 @@ pub(crate) async fn run(worker: Rc<Worker>) {
     let mut ticks = 0u64;
     let mut ticks_without_lease = 0;
     let mut balancer = Balancer::default();
+    let mut gatherer = Gatherer::default();
+    let mut ticker = Ticker::new(TICK_INTERVAL);
     worker.node.stats.register_main_thread();
     slotward_tasks::spawn_local(monitor_disk(worker.node.clone()));
     loop {
         if ticks > 0 {
-            clock::next_tick(TICK_INTERVAL).await;
+            ticker.tick().await;
         }
         ticks += 1;
         let started = Instant::now();
@@ -73,6 +77,10 @@ pub(crate) async fn run(worker: Rc<Worker>) {
         if ticks_without_lease == LEASE_LOST_TICKS {
             node.clients.kill_flagged(mark::MASTER_ONLY);
         }
+        if node.worker_count() > 1 {
+            let may_gather = !node.live.load().settings.io_threads_always_active;
+            gatherer.give_orders(&node.workers.loads, may_gather, clock::boot_now());
+        }
         if ticks.is_multiple_of(10) {
             balancer.give_orders(&node.workers.loads, clock::boot_now());
             check_mailboxes(node);
@@ -99,11 +107,12 @@ pub(crate) async fn run(worker: Rc<Worker>) {
 
 /// A task of its own, because [`run`] may wait for a slot whose holder waits for a hung disk.
 async fn monitor_disk(node: Arc<Node>) {
+    let mut ticker = Ticker::new(TICK_INTERVAL);
     loop {
         if !node.process.timers_paused.load(Ordering::Relaxed) {
             disk_monitor::tick(&node, Millis(TICK_INTERVAL.as_millis() as u64));
         }
-        clock::next_tick(TICK_INTERVAL).await;
+        ticker.tick().await;
     }
 }
 

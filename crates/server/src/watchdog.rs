@@ -1,8 +1,8 @@
 //! Detects stuck workers.
 //!
-//! Each worker periodically gets a no-op task, and is stuck if it does not run it within
-//! `worker-timeout-ms`. Long scripts and blocking commands yield to other tasks, so they do not
-//! count.
+//! Each worker that is awake periodically gets a no-op task, and is stuck if it does not run it
+//! within `worker-timeout-ms`. Long scripts and blocking commands yield to other tasks, so they do
+//! not count.
 //!
 //! While a worker is stuck, the node fails its health checks, sends no heartbeats, and exits
 //! immediately on shutdown.
@@ -17,13 +17,16 @@ use slotward_commands::CommandId;
 use slotward_node::Node;
 use slotward_node::execution::worker::Worker;
 use slotward_node::persistence::aof;
+use tokio::runtime::RuntimeMetrics;
+
+use crate::connections::worker::WorkerThread;
 
 const INTERVAL_MS: u64 = 250;
 /// Timeout for fsyncing the AOF before a stuck node exits.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(2);
 
-#[derive(Default)]
 struct Probe {
+    metrics: RuntimeMetrics,
     /// The probe task holds a clone of this token until it has run.
     token: Arc<()>,
     /// Counted in ticks rather than wall time, so that a suspended process does not look stuck.
@@ -32,13 +35,13 @@ struct Probe {
 }
 
 /// Starts the watchdog thread, which exits with the workers.
-pub(crate) fn start(node: &Arc<Node>) -> io::Result<()> {
+pub(crate) fn start(node: &Arc<Node>, workers: &[WorkerThread]) -> io::Result<()> {
     let node = Arc::clone(node);
-    thread::Builder::new().name("watchdog".into()).spawn(move || run(&node)).map(drop)
+    let probes = workers.iter().map(|worker| Probe::new(worker.metrics.clone())).collect();
+    thread::Builder::new().name("watchdog".into()).spawn(move || run(&node, probes)).map(drop)
 }
 
-fn run(node: &Arc<Node>) {
-    let mut probes: Vec<Probe> = (0..=node.worker_count()).map(|_| Probe::default()).collect();
+fn run(node: &Arc<Node>, mut probes: Vec<Probe>) {
     while !node.process.shutdown.is_stopping() || probes.iter().any(Probe::is_pending) {
         thread::sleep(Duration::from_millis(INTERVAL_MS));
         probes.iter_mut().enumerate().for_each(|(index, probe)| probe.check(node, index));
@@ -51,6 +54,15 @@ fn run(node: &Arc<Node>) {
 }
 
 impl Probe {
+    fn new(metrics: RuntimeMetrics) -> Probe {
+        Probe { metrics, token: Arc::default(), waited_ms: 0, is_stuck: false }
+    }
+
+    /// Whether the worker waits for events. The runtime counts both falling asleep and waking up.
+    fn is_asleep(&self) -> bool {
+        self.metrics.worker_park_unpark_count(0) % 2 == 1
+    }
+
     fn is_pending(&self) -> bool {
         Arc::strong_count(&self.token) > 1
     }
@@ -61,6 +73,9 @@ impl Probe {
                 tracing::warn!("worker-{index} runs again after {} ms", self.waited_ms);
             }
             self.waited_ms = 0;
+            if self.is_asleep() {
+                return;
+            }
             let token = Arc::clone(&self.token);
             let task = move |_: Rc<Worker>| async move { drop(token) };
             return if index < node.worker_count() {

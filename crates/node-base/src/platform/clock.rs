@@ -6,15 +6,6 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use slotward_types::{Millis, UnixMillis};
 
-/// Sleeps until the next multiple of `period` since startup. Tasks with the same period then share
-/// one wakeup of their thread.
-pub async fn next_tick(period: Duration) {
-    let (_, started_at) = origin();
-    let periods = started_at.elapsed().as_nanos() / period.as_nanos() + 1;
-    let since_start = Duration::from_nanos_u128(periods * period.as_nanos());
-    tokio::time::sleep_until((*started_at + since_start).into()).await;
-}
-
 /// Wall-clock time.
 pub fn unix_now() -> UnixMillis {
     UnixMillis(unix_micros() / 1000)

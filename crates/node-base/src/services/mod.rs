@@ -12,6 +12,7 @@ pub mod defrag;
 pub mod disk_health;
 pub mod eviction;
 pub mod fencing;
+pub mod gather;
 pub mod held_replies;
 pub mod http_port;
 pub mod listening;

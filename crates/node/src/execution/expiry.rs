@@ -15,6 +15,7 @@ use slotward_keyspace::{Db, DbIndex, ExpiryPolicy, Keyspace, Locked, SlotGuard};
 use slotward_node_base::platform::clock;
 use slotward_node_base::services::observe::BackgroundBurst;
 use slotward_node_base::services::ttl_sample::TtlSampleCache;
+use slotward_tasks::Ticker;
 use slotward_types::{Slot, UnixMillis};
 use smallvec::SmallVec;
 use tokio::sync::Notify;
@@ -107,9 +108,10 @@ pub async fn run(worker: Rc<Worker>) {
     let node = &worker.node;
     let is_lookout = worker.index < LOOKOUTS;
     let mut last_call = Instant::now();
+    let mut ticker = Ticker::new(PERIOD);
     loop {
         match delay {
-            PERIOD if is_lookout => clock::next_tick(PERIOD).await,
+            PERIOD if is_lookout => ticker.tick().await,
             PERIOD => node.housekeeping.expiry.keys_due.notified().await,
             _ => tokio::time::sleep(delay).await,
         }

@@ -120,7 +120,7 @@ pub(crate) fn start_probe(node: &Arc<Node>, path: PathBuf) {
                 disk.probe_ms.store(started.elapsed().as_millis() as u64, Ordering::Relaxed);
                 result
             });
-            std::thread::sleep(PROBE_INTERVAL);
+            slotward_tasks::sleep_until_tick(PROBE_INTERVAL);
         }
         disk.probe_ms.store(0, Ordering::Relaxed);
         disk.probe.set_error(None);

@@ -12,6 +12,7 @@ use slotward_node_base::services::pause::Paused;
 use slotward_node_base::services::saves::SaveOutcome;
 use slotward_node_base::services::shutdown::ShutdownOptions;
 use slotward_system::Directory;
+use slotward_tasks::Ticker;
 use tokio::sync::oneshot;
 
 use crate::node::Node;
@@ -145,6 +146,7 @@ pub fn tick(node: &Arc<Node>) {
 
 /// Periodically measures free space in the data directory. A slow disk does not block the worker.
 pub async fn watch_disk(node: Arc<Node>) {
+    let mut ticker = Ticker::new(DISK_INTERVAL);
     loop {
         let dir = node.live.load().settings.dir.clone();
         let stat = slotward_tasks::spawn_blocking(move || rustix::fs::statvfs(dir).ok()).await;
@@ -152,7 +154,7 @@ pub async fn watch_disk(node: Arc<Node>) {
         let disk = stat.ok().flatten().filter(|disk| disk.f_blocks > 0);
         node.persistence.saves.state.lock().disk_free_bytes =
             disk.map(|disk| disk.f_bavail.saturating_mul(disk.f_frsize));
-        tokio::time::sleep(DISK_INTERVAL).await;
+        ticker.tick().await;
     }
 }
 

@@ -352,7 +352,8 @@ async fn request_loop(
         if conn.throttle.is_due && conn.blocked.is_none() {
             Box::pin(backpressure::wait(worker, conn)).await;
         }
-        if worker.load().has_excess()
+        if worker.load().may_move(&conn.load)
+            && conn.is_movable()
             && let Some(destination) = Box::pin(relocation::try_reassign(worker, conn)).await
         {
             return Exit::Moved(destination);

@@ -29,18 +29,26 @@ const READY_TIMEOUT: Duration = Duration::from_millis(20);
 /// Where to send a connection that its new worker expects.
 pub(super) type Destination = oneshot::Sender<MovedConnection>;
 
-/// Assigns the connection to an idler worker, if it is chosen. It must then [`depart`].
-pub(super) async fn try_reassign(worker: &Worker, conn: &Conn) -> Option<Destination> {
-    if !conn.is_movable() {
-        return None;
-    }
-    let target = worker.load().claim_move(conn.load)?;
+/// Assigns a movable connection to another worker, if it is chosen. It must then [`depart`].
+pub(super) async fn try_reassign(worker: &Worker, conn: &mut Conn) -> Option<Destination> {
+    let mut load = conn.load;
+    let target = worker.load().claim_move(worker.index.into(), &mut load)?;
     let ((ready, is_ready), (destination, arrival)) = (oneshot::channel(), oneshot::channel());
     worker
         .node
         .send(target, Job::Adopt(Invitation { client: conn.client.clone(), ready, arrival }));
-    timeout(READY_TIMEOUT, is_ready).await.ok()?.ok()?;
-    conn.client.try_set_worker(target as u16).then_some(destination)
+    if !matches!(timeout(READY_TIMEOUT, is_ready).await, Ok(Ok(()))) {
+        // Otherwise each batch would wait for a blocked worker, which may be the one that gives
+        // the orders.
+        worker.load().cancel_orders();
+        return None;
+    }
+    // A push message may have arrived meanwhile.
+    if !conn.is_movable() || !conn.client.try_set_worker(target as u16) {
+        return None;
+    }
+    conn.load = load;
+    Some(destination)
 }
 
 /// Sends a reassigned connection to its new worker.

@@ -12,18 +12,24 @@ use slotward_node::execution::pubsub;
 use slotward_node::execution::worker::{Job, Worker};
 use slotward_node_base::platform::threads::{pin_to_cpus, prefer_low_latency};
 use slotward_uring::Ring;
-use tokio::runtime::LocalOptions;
+use tokio::runtime::{LocalOptions, RuntimeMetrics};
 use tokio::sync::mpsc;
 
 use crate::connections::connection_limit::ConnectionLimiter;
 use crate::connections::{connection, relocation};
+
+/// A running worker.
+pub(crate) struct WorkerThread {
+    pub(crate) thread: JoinHandle<()>,
+    pub(crate) metrics: RuntimeMetrics,
+}
 
 /// Starts the worker threads and logs their I/O backend. The last one serves no connections: it
 /// applies the replication stream. They exit when the node shuts down.
 pub(crate) fn start_all(
     node: &Arc<Node>,
     inboxes: Vec<mpsc::UnboundedReceiver<Job>>,
-) -> anyhow::Result<Vec<JoinHandle<()>>> {
+) -> anyhow::Result<Vec<WorkerThread>> {
     let uring_mode = node.live.load().settings.io_uring;
     let mut threads = Vec::new();
     let mut rings = 0;
@@ -65,7 +71,7 @@ fn start(
     index: usize,
     inbox: mpsc::UnboundedReceiver<Job>,
     wants_ring: bool,
-) -> anyhow::Result<(JoinHandle<()>, Option<io::Result<()>>)> {
+) -> anyhow::Result<(WorkerThread, Option<io::Result<()>>)> {
     let node = node.clone();
     // The caller waits for the worker to start.
     let (started_tx, started_rx) = std::sync::mpsc::sync_channel(1);
@@ -86,7 +92,7 @@ fn start(
         runtime.block_on(async {
             let mut ring = None;
             let outcome = wants_ring.then(|| Ring::start().map(|new_ring| ring = Some(new_ring)));
-            let _sent = started_tx.send(Ok(outcome));
+            let _sent = started_tx.send(Ok((runtime.metrics(), outcome)));
             run(node.clone(), index, inbox, ring).await;
         });
         // Dropping a suspended script would unlock its half-written keys, while other threads still
@@ -95,7 +101,8 @@ fn start(
             std::mem::forget(runtime);
         }
     })?;
-    Ok((thread, started_rx.recv()??))
+    let (metrics, ring) = started_rx.recv()??;
+    Ok((WorkerThread { thread, metrics }, ring))
 }
 
 async fn run(
@@ -150,9 +157,12 @@ fn should_use_ring(node: &Node) -> bool {
         || node.live.load().settings.io_uring == "yes"
 }
 
-/// Lets connections flush pending replies. Bounded, because new work can keep arriving.
+/// Lets connections flush pending replies, and replicas' links the writes that they are batching.
+/// Bounded, because new work can keep arriving.
 async fn finish_round(worker: &Worker) {
     const ROUNDS_MAX: usize = 16;
+    worker.node.replication.send_promptly();
+    tokio::task::yield_now().await;
     for _ in 0..ROUNDS_MAX {
         if worker.deferred_replies.get() == 0 && worker.pending_replies.is_zero() {
             return;
