@@ -23,6 +23,8 @@ def restart(region):
         assert node.stop() == 0
     for node in region.nodes:
         node.start()
+    # Until a node has registered again, the sentinels still report its last run as healthy.
+    eventually(lambda: any(node.info("replication")["role"] == "master" for node in region.nodes), "a master")
     region.wait_healthy()
 
 

@@ -92,7 +92,12 @@ def test_everything_returns_in_another_layout(start_node, tmp_path, is_encrypted
     assert not any(Client(node).check("ACL", "LOG") for node in source + target)
     slotward("restore", store, "--folders", tmp_path / "one", *decrypt, "--to-time", utc(after))
     alone = start_node("--dir", tmp_path / "one")
-    eventually(lambda: ask(alone, QUERIES[:-2]) == found[:-2], "the same answers of one node")
+
+    def has_the_same_answers():
+        assert ask(alone, QUERIES[:-2]) == found[:-2]
+        return True
+
+    eventually(has_the_same_answers, "the same answers of one node")
     assert any(b"roadster" in path.read_bytes() for path in store.glob("*/*")) != is_encrypted
 
 
