@@ -11,7 +11,7 @@ ifeq ($(shell uname -m),aarch64)
 export JEMALLOC_SYS_WITH_LG_PAGE := 16
 endif
 
-.PHONY: help up down status failover check test test-all test-rest tests-only coverage fix fmt docs tidy clean build test-tools bench bench-guards \
+.PHONY: help up down status failover check test test-all test-rest tests-only coverage fix fmt docs tidy clean build test-tools bench bench-guards bench-deployments \
 	growth ship package test-rules monitoring test-packages test-upgrade test-clients test-modules test-tier test-s3 conformance torture \
 	fuzz asan asan-build soak scenarios drill drill-history far test-regions test-outage test-compose test-kubernetes test-image
 
@@ -89,7 +89,7 @@ clean:
 # Releases
 
 ship:
-	@scripts/install.sh build ship
+	@scripts/install.sh build ship applications
 	scripts/ship.sh
 
 # Packs target/slotward-shipped, or BINARY.
@@ -105,6 +105,10 @@ bench: ship test-tools
 
 bench-guards: ship test-tools
 	BINARY=$(CURDIR)/target/slotward-shipped $(PYTHON) -m bench guards $(ARGS)
+
+bench-deployments: build test-tools
+	@scripts/install.sh applications
+	$(PYTHON) -m bench deployments $(ARGS)
 
 bench-%: build test-tools
 	$(PYTHON) -m bench $* $(ARGS)

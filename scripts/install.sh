@@ -204,6 +204,23 @@ client_suite() {
     touch $suite/installed
 }
 
+# The libraries of bench/applications.
+applications() {
+    need node nodejs
+    need npm npm
+    python3 -c 'import ensurepip, venv' >/dev/null 2>&1 || missing="$missing python3-venv"
+    apt_install
+    libraries=target/applications
+    set -- bench/applications/package.json bench/applications/requirements.txt
+    if cat "$@" | cmp -s - $libraries/installed; then return; fi
+    say "installing BullMQ, Celery and Django"
+    python3 -m venv $libraries/venv
+    $libraries/venv/bin/pip install -q --disable-pip-version-check -r "$2"
+    cp "$1" $libraries
+    npm install --prefix $libraries --no-package-lock --no-audit --no-fund --loglevel=error >/dev/null
+    cat "$@" >$libraries/installed
+}
+
 s3_servers() {
     [ ! -x .venv/s3/bin/minio ] || return 0
     if ! command -v micromamba >/dev/null 2>&1; then
@@ -271,6 +288,7 @@ for part in "$@"; do
     test-package) need_test_package && apt_install ;;
     testbed) need_testbed && apt_install ;;
     clients) client_suite ;;
+    applications) applications ;;
     s3) s3_servers ;;
     page) need_page && apt_install && newer_node && page_modules ;;
     test) test_tools ;;

@@ -1,7 +1,7 @@
 #!/bin/sh
 # Builds target/slotward-shipped, the production binary that `make bench` measures, with link-time and profile-guided
 # optimisation (LTO, PGO). An instrumented build first runs the training workload below, as a master with AOF and as its
-# replica, then as a standalone cache. The second build uses that profile.
+# replica, as a standalone cache, under real applications and as a cluster. The second build uses that profile.
 set -eu
 cd "$(dirname "$0")/.."
 
@@ -288,13 +288,42 @@ train_cache() {
     end "$port"
 }
 
+# Trains a master with 12 workers and its replica, both with an AOF.
+train_applications() {
+    if [ ! -e target/applications/installed ]; then
+        echo "ship: training without BullMQ, Celery and Django; scripts/install.sh applications installs them" >&2
+        return
+    fi
+    rm -rf "$folder"/data-*
+    serve "$port" --save '' --appendonly yes --io-threads 12
+    serve $((port + 1)) --save '' --appendonly yes --replicaof 127.0.0.1 "$port" --io-threads 1
+    bench/applications/run bullmq "$port" 20000
+    bench/applications/run celery "$port" 2000
+    bench/applications/run django "$port" 10000
+    redis-cli -p $((port + 1)) shutdown nosave
+    end "$port"
+}
+
+# Trains six nodes and three sentinels, under load and idle.
+train_cluster() {
+    "$binary" cluster up --dir "$folder/data-cluster" --port "$port" --node-option 'save ""' \
+        --node-option 'io-threads 1' >/dev/null
+    load --cluster -n 200000 -d 100 -t set,get
+    load --cluster -n 500000 -d 100 -P 16 -t set,get
+    sleep 20
+}
+
 profdata=$(command -v llvm-profdata-19 || command -v llvm-profdata)
 rm -rf "$folder/profiles" "$folder"/data-*
 build "-Cprofile-generate=$folder/profiles"
 trap 'redis-cli -p "$port" shutdown nosave; redis-cli -p $((port + 1)) shutdown nosave' EXIT
 train
 train_cache
+train_applications
+trap '"$binary" cluster down --dir "$folder/data-cluster"' EXIT
+train_cluster
 trap - EXIT
+"$binary" cluster down --dir "$folder/data-cluster" >/dev/null
 "$profdata" merge -o "$folder/merged.profdata" "$folder/profiles"
 rm -rf "$folder/profiles" "$folder"/data-*
 # For packages, LINK_FLAGS comes from scripts/old-libc.sh.

@@ -1,0 +1,134 @@
+"""CPU time of whole deployments and real applications, beside Redis and Valkey: `make bench-deployments`.
+
+A figure is the CPU time of all server processes together. The cluster has three masters and three replicas, and with
+Slotward three sentinels. The applications use a master and a replica, both with an AOF. Figures are medians of
+interleaved rounds, and a ratio below 1 means that Slotward needs less than the better peer.
+"""
+
+import argparse
+import statistics
+import subprocess
+import sys
+import tempfile
+import time
+from collections import defaultdict
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack
+from functools import partial
+from pathlib import Path
+
+from bench.node.cpu import cpu_us
+from bench.node.workloads import SERVERS, server_command
+from support import harness
+
+BENCHMARK = harness.ROOT / ".venv/redis/bin/redis-benchmark"
+RUN_APPLICATION = harness.ROOT / "bench/applications/run"
+IDLE_SECONDS = 3
+# The command, the pipeline depth and the number of commands.
+CLUSTER_LOADS = [("set", 1, 60_000), ("get", 1, 60_000), ("set", 16, 500_000), ("get", 16, 500_000)]
+# The row, the application, its number of operations, and Slotward's workers.
+APPLICATIONS = [
+    ("BullMQ job", "bullmq", 4000, 1),
+    ("BullMQ job, 12 workers", "bullmq", 4000, harness.PRODUCTION_WORKERS),
+    ("Celery task", "celery", 1000, 1),
+    ("Django request with a session", "django", 3000, 1),
+]
+
+# A row and its microseconds per operation.
+Figure = tuple[str, float]
+
+
+def start(name: str, cleanup: ExitStack, *options: object) -> harness.Process:
+    folder = Path(cleanup.enter_context(tempfile.TemporaryDirectory(prefix="slotward-bench-")))
+    port = harness.free_port()
+    common = ["--port", port, "--bind", harness.HOST, "--dir", folder, "--save", "", "--repl-diskless-sync-delay", 0]
+    process = harness.Process([*server_command(name), *common, *options], port, folder)
+    cleanup.callback(process.kill)
+    return process.start()
+
+
+def wait_for_replicas(nodes: Sequence[harness.Process], count: int) -> None:
+    def linked() -> int:
+        return sum(node.info("replication").get("master_link_status") == "up" for node in nodes)
+
+    harness.eventually(lambda: linked() == count, "the replicas")
+
+
+def start_cluster(name: str, cleanup: ExitStack) -> list[harness.Process]:
+    """Returns all processes, the nodes first."""
+    options: list[object] = ["--cluster-enabled", "yes", "--io-threads", 1]
+    sentinels = []
+    if name == "slotward":
+        sentinels = harness.sentinels(cleanup.enter_context(tempfile.TemporaryDirectory(prefix="slotward-bench-")))
+        for sentinel in sentinels:
+            cleanup.callback(sentinel.kill)
+            sentinel.start(wait=False)
+        nodes = [start(name, cleanup, *options, "--sentinels", harness.sentinel_list(sentinels)) for _ in range(6)]
+    else:
+        nodes = [start(name, cleanup, *options, "--cluster-port", harness.free_port()) for _ in range(6)]
+    addresses = [node.address for node in nodes]
+    harness.redis_cli("--cluster", "create", *addresses, "--cluster-replicas", 1, "--cluster-yes")
+    wait_for_replicas(nodes, 3)
+    # Until the nodes agree on the slots, and nothing is left of the start.
+    time.sleep(3)
+    return nodes + sentinels
+
+
+def cost(processes: Sequence[harness.Process], operations: int, *command: object) -> float:
+    before = sum(cpu_us(process.pid) for process in processes)
+    subprocess.run([*map(str, command)], check=True, stdout=subprocess.DEVNULL, timeout=180)
+    return (sum(cpu_us(process.pid) for process in processes) - before) / operations
+
+
+def measure_cluster(name: str) -> Iterator[Figure]:
+    with ExitStack() as cleanup:
+        processes = start_cluster(name, cleanup)
+        yield "Cluster, idle, per millisecond", cost(processes, IDLE_SECONDS * 1000, "sleep", IDLE_SECONDS)
+        for command, depth, count in CLUSTER_LOADS:
+            row = f"Cluster, {command.upper()}" + (f" in pipelines of {depth}" if depth > 1 else "")
+            load = ["-t", command, "-P", depth, "-n", count, "-r", 100_000, "-d", 100, "-q"]
+            yield row, cost(processes, count, BENCHMARK, "--cluster", "-p", processes[0].port, *load)
+
+
+def measure_application(row: str, application: str, count: int, workers: int, name: str) -> Iterator[Figure]:
+    options = ["--appendonly", "yes", "--io-threads", workers if name == "slotward" else 1]
+    with ExitStack() as cleanup:
+        master = start(name, cleanup, *options)
+        nodes = [master, start(name, cleanup, *options, "--replicaof", harness.HOST, master.port)]
+        wait_for_replicas(nodes, 1)
+        yield row, cost(nodes, count, RUN_APPLICATION, application, master.port, count)
+
+
+def report(measure: Callable[[str], Iterator[Figure]], rounds: int) -> None:
+    figures: dict[str, dict[str, list[float]]] = defaultdict(lambda: defaultdict(list))
+    for _ in range(rounds):
+        for name in SERVERS:
+            for row, micros in measure(name):
+                figures[row][name].append(micros)
+    for row, by_server in figures.items():
+        ours, *peers = (statistics.median(by_server[name]) for name in SERVERS)
+        cells = " | ".join(f"{micros:.1f}" for micros in (ours, *peers))
+        print(f"| {row} | {cells} | {ours / min(peers):.2f} |", flush=True)
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--rounds", type=int, default=5)
+    parser.add_argument("names", nargs="*", default=[""], help="run deployments whose name contains any of these")
+    options = parser.parse_args()
+    deployments: dict[str, Callable[[str], Iterator[Figure]]] = {"Cluster": measure_cluster}
+    deployments |= {application[0]: partial(measure_application, *application) for application in APPLICATIONS}
+    selected = [name for name in deployments if any(part.lower() in name.lower() for part in options.names)]
+    if not selected:
+        sys.exit("\n  ".join(["bench: no deployment matches; choose from:", *deployments]))
+    if "redis-8.8" not in harness.peers():
+        sys.exit("bench: Redis 8.8 is missing: install micromamba, then run `make test-tools`")
+    print(f"Microseconds of CPU time. Medians of {options.rounds} rounds.\n")
+    print(f"| Deployment | {' | '.join(SERVERS.values())} | Ratio |")
+    print("|---|--:|--:|--:|--:|")
+    for name in selected:
+        report(deployments[name], options.rounds)
+
+
+if __name__ == "__main__":
+    main()
