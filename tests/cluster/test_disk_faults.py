@@ -155,9 +155,12 @@ def test_a_replica_with_a_hung_disk_keeps_a_bounded_log_and_rewrites_its_aof(fol
         master.wait_replicated(1)
     eventually(lambda: replica.info("persistence")["aof_last_write_status"] == "err", "the AOF to be given up")
     eventually(lambda: replica.info("replication")["slotward_repl_log_memory"] < 32 << 20, "the log to shrink")
+    # The status follows at the monitor's next tick.
+    eventually(lambda: disk_status(replica) != "ok", "the disk to be reported")
 
     disk.repair()
     eventually(lambda: disk_status(replica) == "ok", "a new AOF")
+    assert replica.info("persistence")["aof_last_write_status"] == "ok"
     master.kill()
     replica.kill()
     assert replica.start().call("GETRANGE", "k", 0, 0) == chr(11)
