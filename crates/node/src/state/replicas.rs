@@ -144,7 +144,7 @@ pub struct Replicas {
     write_limit_floor: AtomicU64,
     /// Notified when a write limit has changed.
     write_limit_notify: Notify,
-    /// Somebody waits for the replicas to get the log up to this offset.
+    /// The log up to this offset is sent without batching, because a client or a shutdown waits for it.
     awaited_offset: AtomicU64,
 }
 
