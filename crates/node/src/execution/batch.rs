@@ -130,7 +130,7 @@ impl<'b> Batch<'b> {
                 return Ok(BatchRemainder {
                     consumed: end,
                     needed: end,
-                    ends_connection: self.conn.blocked.is_none(),
+                    ends_connection: self.conn.ends_batch() && self.conn.blocked.is_none(),
                 });
             }
             match decoded {
@@ -306,7 +306,9 @@ impl<'b> Batch<'b> {
                 return Ok(Some(index - 1));
             }
             if self.conn.client.is_killed() {
-                return Err(CloseReason::Closed);
+                // An evicted client gets its replies, so that the reason can follow them.
+                let last = index.checked_sub(1).filter(|_| self.conn.client.is_evicted());
+                return last.map(Some).ok_or(CloseReason::Closed);
             }
         }
         Ok(None)

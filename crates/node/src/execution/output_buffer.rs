@@ -60,6 +60,8 @@ pub struct OutputBuffer {
     reply_role: Option<RoleWord>,
     /// For how long the client has been seen to accept nothing.
     stalled_for: Duration,
+    /// Whether the client has ever stalled. Its kernel may accept more later although it does not read.
+    has_stalled: bool,
     /// The time buffering started.
     started_at: Option<Instant>,
     /// Output that is being read, and so will be freed soon.
@@ -130,7 +132,8 @@ impl OutputBuffer {
     /// Publishes the memory usage. Output counts against the client only once it is behind, which
     /// a proxy link never is.
     fn publish_usage(&mut self, client: &Client) {
-        let is_behind = !self.stalled_for.is_zero()
+        self.has_stalled |= !self.stalled_for.is_zero();
+        let is_behind = self.has_stalled
             || self.started_at.is_some_and(|since| since.elapsed() >= BEHIND_AFTER);
         let is_unread = is_behind && client.has_output_limit();
         let unread = if is_unread { self.copied_bytes } else { 0 };

@@ -512,8 +512,8 @@ async fn serve_batch(
             });
         }
     };
-    if conn.blocked.is_some() {
-        // The remaining input is parsed again after unblocking.
+    if conn.blocked.is_some() || conn.client.is_killed() {
+        // The remaining input is parsed again after unblocking, or never.
         input.decoder = CommandDecoder::default();
         scratch.group.clear();
         scratch.spans.clear();
