@@ -13,6 +13,7 @@ mod features;
 mod fix;
 mod functions;
 mod layers;
+mod linearizability;
 mod links;
 mod lints;
 mod machines;
@@ -36,6 +37,8 @@ Usage: cargo xtask COMMAND
   coverage       line coverage of both levels of tests
   soak           every test, with random seeds and real timing
   sim            simulate the control plane (`cargo xtask sim --help`)
+  sim --raft N   simulate the real Raft with N seeds
+  linearizability  check the history on stdin
   tidy           crate edges, module headers, function lengths, links, number of crates
   docs           regenerate the generated pages
   proto          regenerate the code of the gRPC protocols
@@ -54,6 +57,7 @@ fn main() -> ExitCode {
         "coverage" => coverage::coverage(),
         "soak" => ci::soak(&arguments),
         "sim" => simulate(&arguments),
+        "linearizability" => linearizability::check_stdin(),
         "tidy" => tidy::tidy(),
         "docs" => fix::docs(),
         "proto" => fix::proto(),
@@ -71,6 +75,9 @@ fn main() -> ExitCode {
 
 /// Runs the simulator in release mode.
 fn simulate(arguments: &[&str]) -> Result<(), String> {
+    if let ["--raft", seeds @ ..] = arguments {
+        return rust_tests::simulate_raft(&seeds.join(" "));
+    }
     let mut run =
         command::cargo(&["run", "--quiet", "--release", "--locked", "-p", "slotward-sim"]);
     command::run(run.arg("--").args(arguments))

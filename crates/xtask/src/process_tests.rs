@@ -62,6 +62,8 @@ pub(crate) fn run(stages: &mut Stages, arguments: &[&str]) -> Result<(), String>
 pub(crate) fn pytest() -> Result<Command, String> {
     let mut command = python_module("pytest")?;
     command.arg("-q").env("BINARY", root().join("target/debug/slotward"));
+    // `cargo xtask` would wait for a running build.
+    command.env("XTASK", root().join("target/debug/xtask"));
     Ok(command)
 }
 

@@ -73,6 +73,14 @@ pub(crate) fn simulator() -> Result<(), String> {
     run(with_lints(&mut test_runner()).args(SIMULATOR))
 }
 
+/// Runs the real Raft under simulation. `seeds` is a count, and optionally the first seed.
+pub(crate) fn simulate_raft(seeds: &str) -> Result<(), String> {
+    let mut test = cargo(&["test", "--locked", "-p", "slotward-sentinel", "--lib"]);
+    test.arg("--config=profile.dev.package.openraft.opt-level=1");
+    test.args(["--", "--nocapture", "raft::simulation::random_faults"]);
+    run(test.env("SLOTWARD_RAFT_SEEDS", seeds))
+}
+
 /// Runs the tests that compare generated pages, and makes them write the pages instead.
 pub(crate) fn update_pages() -> Result<(), String> {
     run(cargo(&["test", "--locked", "--test", "docs"]).args(PRODUCT).env("UPDATE", "1"))

@@ -4,7 +4,9 @@
 //! follows closely on others. Its own disk it can measure: an election takes several fsyncs in a
 //! row, and the peers' disks are usually alike.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
+
+use tokio::time::Instant;
 
 /// Recent elections that do not stretch the timeouts. A split vote is normal.
 const FREE_ELECTIONS: u32 = 2;

@@ -16,7 +16,7 @@ use slotward_proto::raft::{HelloReply, Sentinel};
 use slotward_topology::Features;
 
 use super::group::{Group, raft_id};
-use super::{Member, RaftId};
+use super::{Member, RaftId, host};
 use crate::disk;
 
 const FILE: &str = "features";
@@ -155,7 +155,7 @@ impl Group {
         }
         let dir = self.inner.dir.clone();
         let write = move || disk::replace(&dir, FILE, format!("{}\n", features.0).as_bytes());
-        if let Ok(Ok(())) = slotward_tasks::spawn_blocking(write).await {
+        if host::write_file(write).await.is_ok() {
             self.announced().on_disk = features;
         }
     }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex, OnceLock};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{ClientWriteError, Fatal, RaftError};
@@ -15,7 +15,7 @@ use slotward_failover::Entry;
 use slotward_topology::Topology;
 use slotward_types::NodeId;
 use tokio::sync::watch;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::features::AnnouncedFeatures;
 use super::formation::{Formation, GroupId};
@@ -24,7 +24,7 @@ use super::log::LogStore;
 use super::machine::{OnApplied, StateMachine};
 use super::membership::{KnownPeers, is_running};
 use super::network::Network;
-use super::pace::{self, LeaderContact};
+use super::pace;
 use super::{Member, Proposal, Raft, RaftId, RaftOutcome, TypeConfig, WalError, ledger};
 use crate::addresses::AddressBook;
 use crate::config::EmbeddedMode;
@@ -172,7 +172,6 @@ pub(super) struct Inner {
     pub(super) rollback_log: Mutex<RateLimitedLog>,
     /// The highest term that another member has reported.
     pub(super) highest_term: AtomicU64,
-    pub(super) leader_contact: LeaderContact,
     raft: Raft,
     pub(super) log: LogStore,
     /// The last log index at startup.
@@ -243,7 +242,6 @@ impl Group {
             known_peers: Mutex::default(),
             repeated_joins: Mutex::default(),
             failure,
-            leader_contact: LeaderContact::default(),
             raft,
             log,
             log_end,
@@ -259,7 +257,7 @@ impl Group {
         slotward_tasks::spawn(self.clone().maintain_membership());
         slotward_tasks::spawn(self.clone().run_maintenance());
         slotward_tasks::spawn(self.clone().watch_disk());
-        slotward_tasks::spawn(self.clone().pace());
+        slotward_tasks::spawn(self.clone().send_heartbeats());
     }
 
     /// This sentinel.
@@ -382,6 +380,8 @@ fn raft_config(config: &GroupConfig) -> Result<Config, String> {
         // More than the snapshot interval, or a member that lags a little gets snapshots for ever.
         replication_lag_threshold: config.snapshot_every * 2,
         enable_pre_vote: Some(true),
+        // `send_heartbeats` replaces openraft's own timer.
+        enable_tick: false,
         // A data directory may have been restored from a backup. Its sentinel then lacks entries
         // that it acknowledged, and if it resumed its term as leader it would reuse their ids.
         // openraft warns against reversion because such a member can help to elect a leader that

@@ -1,6 +1,5 @@
 //! The Raft log: all entries in memory, every change to them in the [`Wal`].
 //!
-//! One thread writes and fsyncs; records that arrive during an fsync are batched (group commit).
 //! Entries and votes are acknowledged once durable. The commit index is only a hint, so it is not
 //! fsynced.
 //!
@@ -12,11 +11,9 @@ use std::fmt::Debug;
 use std::io;
 use std::ops::RangeBounds;
 use std::path::Path;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::thread::JoinHandle;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use openraft::alias::{EntryOf, LogIdOf, VoteOf};
 use openraft::entry::RaftEntry;
@@ -25,12 +22,14 @@ use openraft::vote::RaftLeaderId;
 use openraft::{EntryPayload, OptionalSend, RaftLogReader};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use tokio::sync::oneshot;
+use tokio::time::Instant;
 
 use super::backoff::{ElectionBackoff, Standing};
-use super::scaled_clock;
+use super::log_writer::{Completion, Job, Writer, WriterProgress};
 use super::wal::{Kind, Record, Wal, WalError};
-use super::{Member, RaftId, TypeConfig};
+use super::{Member, RaftId, TypeConfig, host, scaled_clock};
 
 /// The disk counts as stalled once a write of the log has taken this long.
 pub(super) const STALL_TIME: Duration = Duration::from_secs(3);
@@ -51,15 +50,6 @@ struct Shared {
     pacing: OnceLock<Pacing>,
 }
 
-/// How far the writer thread has come.
-#[derive(Default)]
-struct WriterProgress {
-    /// The start of the batch that is being written.
-    busy_since: Mutex<Option<Instant>>,
-    /// The index of the last entry that was fsynced.
-    durable_index: AtomicU64,
-}
-
 /// What is needed to adapt Raft's clock to this member's elections.
 struct Pacing {
     me: RaftId,
@@ -73,7 +63,7 @@ struct Inner {
     purged: Option<LogIdOf<TypeConfig>>,
     committed: Option<LogIdOf<TypeConfig>>,
     /// The writer thread's queue. `None` once the log is closed.
-    jobs: Option<Sender<Job>>,
+    jobs: Option<UnboundedSender<Job>>,
 }
 
 struct CachedEntry {
@@ -82,25 +72,11 @@ struct CachedEntry {
     bytes: usize,
 }
 
-struct Job {
-    records: Vec<Record>,
-    done: Completion,
-}
-
-enum Completion {
-    Flushed(IOFlushed<TypeConfig>),
-    Durable(oneshot::Sender<io::Result<()>>),
-    /// No waiter.
-    Background,
-    /// No waiter, and no fsync needed.
-    NoSync,
-}
-
 impl LogStore {
     /// Opens the log in `dir`, which exists.
     pub(crate) fn open(dir: &Path) -> Result<LogStore, WalError> {
         let (wal, records) = Wal::open(dir)?;
-        let (jobs, queue) = channel();
+        let (jobs, queue) = unbounded_channel();
         let mut inner = Inner {
             entries: BTreeMap::new(),
             vote: None,
@@ -115,13 +91,10 @@ impl LogStore {
         }
         inner.check_contiguous(dir)?;
         let progress = Arc::<WriterProgress>::default();
-        let writer_progress = Arc::clone(&progress);
-        let thread = std::thread::Builder::new()
-            .name("sentinel-log".into())
-            .spawn(move || run_writer(wal, &queue, &writer_progress))
+        let thread = host::start_writer(Writer { wal, queue, progress: Arc::clone(&progress) })
             .map_err(|source| WalError::Io { path: dir.to_owned(), source })?;
         let inner = Mutex::new(inner);
-        let writer = Mutex::new(Some(thread));
+        let writer = Mutex::new(thread);
         Ok(LogStore {
             shared: Arc::new(Shared { inner, writer, progress, pacing: OnceLock::new() }),
         })
@@ -158,8 +131,7 @@ impl LogStore {
 
     /// The time that the current write has taken so far; zero if there is none.
     pub(super) fn busy_for(&self) -> Duration {
-        let busy_since = self.shared.progress.busy_since.lock().expect("the lock is not poisoned");
-        busy_since.map_or(Duration::ZERO, |since| since.elapsed())
+        self.shared.progress.busy_for()
     }
 
     /// Whether the current write has taken [`STALL_TIME`].
@@ -167,14 +139,19 @@ impl LogStore {
         self.busy_for() >= STALL_TIME
     }
 
-    /// The term of the last vote, which may not be on disk yet.
+    /// The last vote, which may not be on disk yet.
+    pub(super) fn vote(&self) -> Option<VoteOf<TypeConfig>> {
+        self.lock().vote
+    }
+
+    /// The term of [`LogStore::vote`].
     pub(super) fn voted_term(&self) -> u64 {
-        self.lock().vote.map_or(0, |vote| vote.leader_id().term())
+        self.vote().map_or(0, |vote| vote.leader_id().term())
     }
 
     /// The index of the last entry that this process has fsynced.
     pub(super) fn durable_index(&self) -> u64 {
-        self.shared.progress.durable_index.load(Ordering::Relaxed)
+        self.shared.progress.durable_index()
     }
 
     /// The id of the last purged entry, which a snapshot covers.
@@ -382,53 +359,6 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         inner.purge(log_id);
         inner.send(Job { records: vec![record], done: Completion::Background })
     }
-}
-
-/// The writer thread: drains the queue, writes the batch, and fsyncs once if any job needs it.
-fn run_writer(mut wal: Wal, queue: &Receiver<Job>, progress: &WriterProgress) {
-    let set_busy = |since| *progress.busy_since.lock().expect("the lock is not poisoned") = since;
-    while let Ok(first) = queue.recv() {
-        let jobs: Vec<Job> = std::iter::once(first).chain(queue.try_iter()).collect();
-        set_busy(Some(Instant::now()));
-        let result = write_jobs(&mut wal, &jobs);
-        set_busy(None);
-        let mut records = jobs.iter().flat_map(|job| &job.records);
-        if let Some(last) = records.rfind(|record| record.kind == Kind::Entry) {
-            progress.durable_index.store(last.index, Ordering::Relaxed);
-        }
-        if let Err(error) = &result {
-            tracing::error!("the Raft log cannot be written: {error}");
-        }
-        let outcome = || result.as_ref().copied().map_err(|e| io::Error::other(e.to_string()));
-        for job in jobs {
-            match job.done {
-                Completion::Flushed(callback) => callback.io_completed(outcome()),
-                // The receiver may have stopped waiting.
-                Completion::Durable(done) => drop(done.send(outcome())),
-                Completion::Background | Completion::NoSync => {}
-            }
-        }
-    }
-    if let Err(error) = wal.finish() {
-        tracing::warn!("the Raft log was not closed cleanly: {error}");
-    }
-}
-
-fn write_jobs(wal: &mut Wal, jobs: &[Job]) -> Result<(), WalError> {
-    let mut purged = false;
-    let mut needs_sync = false;
-    for job in jobs {
-        wal.append(&job.records)?;
-        needs_sync |= !matches!(job.done, Completion::NoSync);
-        purged |= job.records.iter().any(|record| record.kind == Kind::Purge);
-    }
-    if needs_sync {
-        wal.sync()?;
-    }
-    if purged {
-        wal.delete_purged()?;
-    }
-    Ok(())
 }
 
 fn closed() -> io::Error {

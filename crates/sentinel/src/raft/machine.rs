@@ -21,7 +21,7 @@ use slotward_topology::Topology;
 use tokio_stream::{Stream, StreamExt};
 
 use super::history::{ClusterHistory, events_in};
-use super::{RaftOutcome, TypeConfig, stored};
+use super::{RaftOutcome, TypeConfig, host, stored};
 use crate::disk;
 
 pub(crate) const FILE: &str = "snapshot";
@@ -144,9 +144,7 @@ impl StateMachine {
         }
         let dir = self.dir.clone();
         let bytes = stored.encode()?;
-        slotward_tasks::spawn_blocking(move || disk::replace_encrypted(&dir, FILE, &bytes))
-            .await
-            .map_err(io::Error::other)??;
+        host::write_file(move || disk::replace_encrypted(&dir, FILE, &bytes)).await?;
         self.lock().snapshot = Some(stored.clone());
         Ok(stored)
     }

@@ -5,18 +5,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::MutexGuard;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use openraft::ChangeMembers;
 use openraft::errors::{InitializeError, RaftError};
 use slotward_proto::raft::raft_client::RaftClient;
 use slotward_proto::raft::{HelloReply, HelloRequest, RaftMessage, Sentinel};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::formation::{Formation, GroupId, PaxosReply, PaxosRequest, Plan};
 use super::group::{Group, ProposeError, propose_error, raft_id};
 use super::network::{Network, decode, encode, is_connect_error};
-use super::{Member, RaftId, ledger};
+use super::{Member, RaftId, host, ledger};
 use crate::config::EmbeddedMode;
 use crate::report::RateLimitedLog;
 
@@ -177,9 +177,7 @@ impl Group {
         if next.ledger() != formation.ledger() {
             let dir = self.inner.dir.clone();
             let ledger = next.ledger().clone();
-            let written =
-                slotward_tasks::spawn_blocking(move || ledger::write(&dir, &ledger)).await;
-            if let Err(error) = written.map_err(io::Error::other).flatten() {
+            if let Err(error) = host::write_file(move || ledger::write(&dir, &ledger)).await {
                 self.inner
                     .failure
                     .report(format!("cannot persist the group formation state: {error}"));

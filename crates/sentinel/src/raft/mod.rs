@@ -9,10 +9,13 @@ mod features;
 mod formation;
 mod group;
 mod history;
+mod host;
 mod ledger;
 mod log;
+mod log_writer;
 mod machine;
 mod membership;
+mod messages;
 mod network;
 mod pace;
 mod rebuild;
@@ -20,6 +23,8 @@ mod retirement;
 mod rtt;
 mod scaled_clock;
 mod service;
+#[cfg(test)]
+mod simulation;
 mod stored;
 #[cfg(test)]
 mod tests;

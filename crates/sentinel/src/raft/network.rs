@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::error::Error as _;
 use std::future::Future;
 use std::sync::{Arc, Mutex, OnceLock};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use openraft::OptionalSend;
 use openraft::alias::{SnapshotOf, VoteOf};
@@ -18,7 +18,7 @@ use openraft::errors::{
 };
 use openraft::network::{Backoff, RPCOption, RPCTypes, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use serde::Serialize;
@@ -26,10 +26,13 @@ use serde::de::DeserializeOwned;
 use slotward_auth::Connector;
 use slotward_proto::raft::raft_client::RaftClient;
 use slotward_proto::raft::{RaftMessage, SnapshotPiece};
+use tokio::time::Instant;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Request, Response, Status};
 
 use super::formation::GroupId;
+use super::host::{self, Link};
+use super::messages::{AppendReply, Candidacy};
 use super::rtt::{RttTracker, rpc_timeout};
 use super::scaled_clock;
 use super::{Member, RaftId, TypeConfig};
@@ -52,7 +55,7 @@ pub(crate) struct Network {
     id: RaftId,
     group: Arc<OnceLock<GroupId>>,
     pub(super) connector: Connector,
-    channels: Arc<Mutex<BTreeMap<(String, SizeClass), Channel>>>,
+    channels: Arc<Mutex<BTreeMap<(String, SizeClass), Link>>>,
     observed_addresses: Arc<Mutex<BTreeMap<RaftId, String>>>,
     pub(super) rtts: RttTracker,
 }
@@ -92,17 +95,17 @@ impl Network {
     }
 
     /// Returns the shared channel to this address.
-    pub(crate) fn channel(&self, grpc: &str) -> Result<Channel, tonic::transport::Error> {
+    pub(super) fn channel(&self, grpc: &str) -> Result<Link, tonic::transport::Error> {
         self.channel_for(grpc, SizeClass::Small)
     }
 
-    fn channel_for(&self, grpc: &str, size: SizeClass) -> Result<Channel, tonic::transport::Error> {
+    fn channel_for(&self, grpc: &str, size: SizeClass) -> Result<Link, tonic::transport::Error> {
         let mut channels = self.channels.lock().expect("the lock is not poisoned");
         let key = (grpc.to_owned(), size);
         if let Some(channel) = channels.get(&key) {
             return Ok(channel.clone());
         }
-        let channel = open_channel(grpc, &self.connector)?;
+        let channel = host::open_link(grpc, &self.connector)?;
         channels.insert(key, channel.clone());
         Ok(channel)
     }
@@ -158,7 +161,7 @@ impl Peer {
         Ok(RaftMessage { to: self.target, payload: payload.into(), group: self.group()? })
     }
 
-    fn client(&self, size: SizeClass) -> Result<RaftClient<Channel>, RpcError> {
+    fn client(&self, size: SizeClass) -> Result<RaftClient<Link>, RpcError> {
         let grpc = self.network.address_of(self.target, &self.node);
         let channel = self.network.channel_for(&grpc, size).map_err(|error| {
             let why = format!("{grpc} cannot be used as an address: {error}");
@@ -172,7 +175,7 @@ impl Peer {
         &mut self,
         action: RPCTypes,
         value: &impl Serialize,
-        call: impl AsyncFnOnce(&mut RaftClient<Channel>, RaftMessage) -> RpcResult,
+        call: impl AsyncFnOnce(&mut RaftClient<Link>, RaftMessage) -> RpcResult,
     ) -> Result<R, RpcError> {
         let message = self.message(value)?;
         let bytes = message.payload.len();
@@ -227,8 +230,11 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
         _: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RpcError> {
-        self.unary(RPCTypes::AppendEntries, &rpc, RaftClient::append_entries).await
+    ) -> Result<AppendResult<TypeConfig>, RpcError> {
+        let reply: AppendReply =
+            self.unary(RPCTypes::AppendEntries, &rpc, RaftClient::append_entries).await?;
+        let result = reply.into_result(rpc.prev_log_id, rpc.last_log_id());
+        result.ok_or_else(|| network_error("the reply does not fit the request"))
     }
 
     async fn vote(
@@ -236,7 +242,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         rpc: VoteRequest<TypeConfig>,
         _: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
-        self.unary(RPCTypes::Vote, &rpc, RaftClient::vote).await
+        self.unary(RPCTypes::Vote, &Candidacy::from(rpc), RaftClient::vote).await
     }
 
     async fn pre_vote(
@@ -244,7 +250,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         rpc: VoteRequest<TypeConfig>,
         _: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
-        self.unary(RPCTypes::Vote, &rpc, RaftClient::pre_vote).await
+        self.unary(RPCTypes::Vote, &Candidacy::from(rpc), RaftClient::pre_vote).await
     }
 
     async fn full_snapshot(

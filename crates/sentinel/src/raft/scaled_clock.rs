@@ -16,8 +16,8 @@ use std::ops::{Add, AddAssign, Sub, SubAssign};
 use std::sync::{LazyLock, PoisonError, RwLock};
 use std::time::Duration;
 
-use openraft::impls::TokioRuntime;
 use openraft::{AsyncRuntime, OptionalSend};
+use openraft_rt_tokio::TokioRuntime;
 use tokio::time::Instant;
 
 /// The clock's initial value, large enough that subtraction does not underflow.
@@ -40,6 +40,12 @@ pub(super) fn set_backoff(factor: u32) -> u32 {
 /// The factor of [`set_backoff`].
 pub(super) fn backoff() -> u32 {
     CLOCK.read().unwrap_or_else(PoisonError::into_inner).backoff
+}
+
+/// Replaces the clock and returns the previous one, so that simulated sentinels can take turns.
+#[cfg(test)]
+pub(super) fn swap(clock: Clock) -> Clock {
+    std::mem::replace(&mut CLOCK.write().unwrap_or_else(PoisonError::into_inner), clock)
 }
 
 /// Stops the clock until it is dropped. Raft handles no message while it waits for its disk, so that
@@ -87,6 +93,12 @@ impl TimeScale {
         CLOCK.read().unwrap_or_else(PoisonError::into_inner).effective_scale()
     }
 
+    /// The scale for timers, which must not sleep past the end of a backoff. openraft reads the clock
+    /// when one fires, and waits again if it is early.
+    fn without_backoff() -> TimeScale {
+        CLOCK.read().unwrap_or_else(PoisonError::into_inner).scale
+    }
+
     /// Converts an openraft duration to real time.
     fn to_real(self, duration: Duration) -> Duration {
         duration.saturating_mul(self.percent) / 100
@@ -95,7 +107,7 @@ impl TimeScale {
 
 /// The current scale, with the real and scaled time at which it was set.
 #[derive(Debug, Clone, Copy)]
-struct Clock {
+pub(super) struct Clock {
     set_at: Instant,
     scaled_at_set: Duration,
     scale: TimeScale,
@@ -105,7 +117,7 @@ struct Clock {
 }
 
 impl Clock {
-    fn new(now: Instant) -> Clock {
+    pub(super) fn new(now: Instant) -> Clock {
         let scale = TimeScale { percent: 100, rtt_margin: Duration::ZERO };
         Clock { set_at: now, scaled_at_set: ORIGIN, scale, backoff: 1, pauses: 0 }
     }
@@ -137,6 +149,14 @@ pub(crate) struct ScaledInstant(Duration);
 impl openraft::Instant for ScaledInstant {
     fn now() -> ScaledInstant {
         ScaledInstant(CLOCK.read().unwrap_or_else(PoisonError::into_inner).at(Instant::now()))
+    }
+
+    fn checked_add(&self, duration: Duration) -> Option<ScaledInstant> {
+        self.0.checked_add(duration).map(ScaledInstant)
+    }
+
+    fn checked_sub(&self, duration: Duration) -> Option<ScaledInstant> {
+        self.0.checked_sub(duration).map(ScaledInstant)
     }
 }
 
@@ -202,10 +222,7 @@ impl AsyncRuntime for ScaledRuntime {
     }
 
     fn sleep(duration: Duration) -> Self::Sleep {
-        // The backoff is left out, so that ticks return to their pace as soon as it ends. A tick
-        // that comes early finds no timer due.
-        let scale = CLOCK.read().unwrap_or_else(PoisonError::into_inner).scale;
-        tokio::time::sleep(scale.to_real(duration))
+        tokio::time::sleep(TimeScale::without_backoff().to_real(duration))
     }
 
     fn sleep_until(deadline: ScaledInstant) -> Self::Sleep {
@@ -225,7 +242,7 @@ impl AsyncRuntime for ScaledRuntime {
         future: F,
     ) -> Self::Timeout<R, F> {
         let remaining = deadline - <ScaledInstant as openraft::Instant>::now();
-        tokio::time::timeout(TimeScale::now().to_real(remaining), future)
+        tokio::time::timeout(TimeScale::without_backoff().to_real(remaining), future)
     }
 
     fn is_panic(error: &Self::JoinError) -> bool {

@@ -1,10 +1,9 @@
 //! The Raft gRPC service: handles other members' requests.
 
 use std::sync::Arc;
-use std::time::Instant;
 
 use openraft::Snapshot;
-use openraft::raft::{AppendEntriesRequest, VoteRequest};
+use openraft::raft::AppendEntriesRequest;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use slotward_proto::raft::raft_server::Raft as RaftService;
@@ -16,6 +15,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::formation::{GroupId, PaxosRequest};
 use super::group::{Group, ProposeError};
+use super::messages::{AppendReply, Candidacy};
 use super::network::{decode, encode};
 use super::{Member, RaftId, TypeConfig, raft_id};
 
@@ -66,23 +66,22 @@ impl RaftService for Group {
         let request: AppendEntriesRequest<TypeConfig> = self.request(request.get_ref()).await?;
         self.check_generation(&request.vote)?;
         self.check_not_rolled_back(&request)?;
-        let received_at = Instant::now();
-        let response = self.raft().append_entries(request).await.map_err(internal_error)?;
-        if response.is_success() {
-            self.inner.leader_contact.record(received_at);
-        }
-        respond(&response)
+        let last = request.last_log_id();
+        let result = self.raft().append_entries(request).await.map_err(internal_error)?;
+        respond(&AppendReply::new(result, last))
     }
 
     async fn vote(&self, request: Request<RaftMessage>) -> RpcResult<RaftMessage> {
-        let request: VoteRequest<TypeConfig> = self.request(request.get_ref()).await?;
-        self.check_generation(&request.vote)?;
+        let candidacy: Candidacy = self.request(request.get_ref()).await?;
+        self.check_generation(&candidacy.vote)?;
+        let request = candidacy.into_request(self.inner.log.vote());
         respond(&self.raft().vote(request).await.map_err(internal_error)?)
     }
 
     async fn pre_vote(&self, request: Request<RaftMessage>) -> RpcResult<RaftMessage> {
-        let request: VoteRequest<TypeConfig> = self.request(request.get_ref()).await?;
-        self.check_generation(&request.vote)?;
+        let candidacy: Candidacy = self.request(request.get_ref()).await?;
+        self.check_generation(&candidacy.vote)?;
+        let request = candidacy.into_request(self.inner.log.vote());
         respond(&self.raft().pre_vote(request).await.map_err(internal_error)?)
     }
 

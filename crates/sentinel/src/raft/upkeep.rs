@@ -2,15 +2,15 @@
 //! giving up leadership on a hung disk.
 
 use std::collections::BTreeSet;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use openraft::ChangeMembers;
 use openraft::async_runtime::WatchReceiver;
-use slotward_tasks::Ticker;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::RaftId;
 use super::group::Group;
+use super::host::Ticker;
 use super::log::STALL_TIME;
 
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -82,7 +82,8 @@ impl Group {
             let is_replaced =
                 |id: &RaftId| membership.voter_ids().any(|voter| address(&voter) == address(id));
             let is_stale = |id: &RaftId| is_replaced(id) && !self.is_known_peer(*id);
-            let stale_ids: BTreeSet<RaftId> = membership.learner_ids().filter(is_stale).collect();
+            let stale_ids: BTreeSet<RaftId> =
+                membership.non_write_voter_ids().filter(is_stale).collect();
             if stale_ids.is_empty() {
                 return;
             }

@@ -231,7 +231,12 @@ impl Wal {
             poisoned: false,
         };
         match tail {
-            Tail::Clean(_) => {}
+            // A killed process may have left records and renames that are only in the page cache.
+            // Raft acknowledges an entry that it already has without writing it again.
+            Tail::Clean(_) => {
+                wal.sync()?;
+                slotward_system::sync_directory(dir).map_err(io_error(dir))?;
+            }
             // The truncated part may have included the records that must start a segment.
             Tail::Torn(_) => wal.rotate()?,
             Tail::PartialHeader(_) => {
