@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 use slotward_topology::{
-    ClientEndpoints, DivergencePoint, Features, Member, MoveId, Node, NodeKind, OpenSlot, ShardId,
-    SharedStateKind, SlotRanges, Timing, Topology,
+    ClientEndpoints, DivergencePoint, Features, Member, MoveId, Node, NodeKind, OpenSlot,
+    SafetyReport, ShardId, SharedStateKind, SlotRanges, Timing, Topology,
 };
 use slotward_types::{Epoch, NodeId, ReplOffset};
 
@@ -215,6 +215,13 @@ pub enum Entry {
         /// The slot's state; none for `STABLE`.
         open: Option<OpenSlot>,
     },
+    /// Records the settings of a node that apply to its whole shard.
+    ReportSafety {
+        /// The node.
+        by: Member,
+        /// The new report. Its version must follow that of the current one.
+        report: SafetyReport,
+    },
 }
 
 impl Entry {
@@ -241,6 +248,11 @@ impl Entry {
     pub fn required_features(&self) -> Features {
         match self {
             Entry::Promote { basis: PromotionBasis::Forced, .. } => Features::FORCED_PROMOTION,
+            Entry::Promote {
+                basis: PromotionBasis::FencedByMember { .. } | PromotionBasis::FencedBySentinels,
+                ..
+            }
+            | Entry::ReportSafety { .. } => Features::SHARD_SETTINGS,
             Entry::SetCommon { kind: SharedStateKind::AuthKeys, .. } => Features::MEMBER_AUTH,
             Entry::SetCommon { kind: SharedStateKind::Regions, payload, .. } => {
                 slotward_regions::Regions::needed_feature(payload)
@@ -311,6 +323,7 @@ impl Registration {
             priority: self.priority,
             for_clients: self.for_clients.clone(),
             config_epoch: previous.map_or(Epoch(0), |node| node.config_epoch),
+            safety: previous.map(|node| node.safety).unwrap_or_default(),
         }
     }
 }
@@ -334,18 +347,33 @@ pub enum PromotionBasis {
     NeverServed,
     /// An operator, or `stale-replica-failover`, accepts the data loss of promoting a member
     /// outside the in-sync set. Also used for a restarted member that has the most surviving data.
+    /// The old master has stopped, or an operator has accepted that it may not have.
     Forced,
+    /// Like `Forced`, but the old master may be running. A member of its in-sync set has stopped
+    /// renewing its lease, and that lease has expired.
+    FencedByMember {
+        /// The version of the set that has this member.
+        in_sync_version: u64,
+    },
+    /// Like `Forced`, but the old master may be running. It has reported that it serves only under a
+    /// lease from the sentinels, and that lease has expired.
+    FencedBySentinels,
 }
 
 impl PromotionBasis {
     /// Whether the in-sync set is reset to just the new master, because no other member is known to
     /// have its data.
     pub fn resets_in_sync_set(self) -> bool {
-        matches!(
-            self,
-            PromotionBasis::AllRestarted | PromotionBasis::NeverServed | PromotionBasis::Forced
-        )
+        self.is_forced()
+            || matches!(self, PromotionBasis::AllRestarted | PromotionBasis::NeverServed)
     }
+
+    /// Whether the new master may be any member of the shard.
+    pub fn is_forced(self) -> bool {
+        use PromotionBasis::{FencedByMember, FencedBySentinels, Forced};
+        matches!(self, Forced | FencedByMember { .. } | FencedBySentinels)
+    }
+
     /// Whether the candidate may ignore its promises to the outgoing epoch's master (never older
     /// promises: rule 6).
     ///

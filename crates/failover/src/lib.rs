@@ -37,8 +37,8 @@
 //!
 //! The candidate has every write that the whole in-sync set acknowledged, because membership ends
 //! with a restart (rule 4). Later writes may be lost. docs/internals/failover.md lists the
-//! exceptions: forced promotions, shards whose members have all restarted, and proxies that refuse
-//! connections to a live node.
+//! exceptions: forced promotions, shards whose members have all restarted, and proxies that close
+//! the connections of a live node.
 //!
 //! # Message flow
 //!
@@ -124,7 +124,7 @@ pub use node::{
 pub use plant::plant;
 pub use plant::{Plant, planted};
 pub use sentinel::{
-    MasterOffsets, NodeStatus, Revocations, SentinelConfig, SentinelEffect, SentinelEvent,
+    Fencing, MasterOffsets, NodeStatus, Revocations, SentinelConfig, SentinelEffect, SentinelEvent,
     SentinelMachine, StreamId,
 };
 pub use state::apply;

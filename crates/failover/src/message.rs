@@ -219,6 +219,15 @@ pub enum FailoverMode {
     /// Like `Force`, but any shard member is eligible (`CLUSTER FAILOVER FORCE|TAKEOVER`).
     /// Promoting a member outside the in-sync set loses the writes that it lacks.
     Takeover,
+    /// Like `Takeover`, even if the old master cannot be stopped (`ACCEPT-SPLIT-BRAIN`).
+    UnfencedTakeover,
+}
+
+impl FailoverMode {
+    /// Whether any shard member is eligible.
+    pub fn is_takeover(self) -> bool {
+        matches!(self, FailoverMode::Takeover | FailoverMode::UnfencedTakeover)
+    }
 }
 
 /// A manual failover request.

@@ -57,6 +57,12 @@ plants! {
     NoLeaseWait = 2,
     /// New voters ignore the acknowledgements of the previous voters.
     NoVoterChangeWait = 2,
+    /// A replica's acknowledgement never expires.
+    LeaseNeverExpires = 2,
+    /// A forced promotion counts the replicas' lease from the start of the failover.
+    ForcedWaitFromStart = 2,
+    /// A forced promotion only waits, without evidence that the master has stopped.
+    ForcedWithoutFence = 3,
     /// One replica's acknowledgement is enough.
     LeaseFromAnyReplica = 3,
     /// The log does not check that the candidate is still in the in-sync set.
@@ -157,7 +163,13 @@ mod switch {
     use std::cell::Cell;
 
     thread_local! {
-        static PLANTED: Cell<Option<Plant>> = const { Cell::new(None) };
+        static PLANTED: Cell<Option<Plant>> = Cell::new(planted_by_build());
+    }
+
+    /// The bug that all threads start with, for testing the history checkers on a real cluster.
+    fn planted_by_build() -> Option<Plant> {
+        let name = option_env!("SLOTWARD_PLANTED_BUG")?;
+        Plant::ALL.iter().copied().find(|plant| format!("{plant:?}") == name)
     }
 
     /// Whether this bug is planted on the current thread.

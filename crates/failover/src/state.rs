@@ -6,8 +6,8 @@
 use std::collections::BTreeSet;
 
 use slotward_topology::{
-    DivergencePoint, InSyncSet, Member, Node, PROMOTIONS_MAX, Phase, PromotionRecord, Shard,
-    ShardId, SlotRanges, Topology,
+    DivergencePoint, InSyncSet, Member, Node, PROMOTIONS_MAX, Phase, PromotionRecord, SafetyReport,
+    Shard, ShardId, SlotRanges, Topology,
 };
 use slotward_types::{Epoch, NodeId, ReplOffset};
 
@@ -75,6 +75,7 @@ pub fn apply(topology: &mut Topology, index: u64, entry: &Entry) -> ApplyResult 
             common::patch(topology, *kind, *version, *prefix, *suffix, middle)
         }
         Entry::SetOpenSlot { by, slot, open } => slots::set_open(topology, *by, *slot, *open),
+        Entry::ReportSafety { by, report } => report_safety(topology, *by, *report),
     }?;
     slots::close_finished_migrations(topology);
     let cancelled = moves::prune_stale(topology);
@@ -173,6 +174,15 @@ fn create_shard(
     };
     topology.shards.insert(id, shard);
     id
+}
+
+/// Versions keep a delayed report from replacing a newer one.
+fn report_safety(topology: &mut Topology, by: Member, report: SafetyReport) -> ApplyResult {
+    if registered_node(topology, by)?.safety.version.checked_add(1) != Some(report.version) {
+        return refused("the node has reported its settings again");
+    }
+    topology.nodes.get_mut(&by.node).expect("looked up above").safety = report;
+    Ok(vec![Change::Node(by.node)])
 }
 
 fn meet(topology: &mut Topology, by: NodeId, host: &str, port: u16) -> ApplyResult {
@@ -514,6 +524,13 @@ fn promote(
             shard.phase == Phase::New && shard.members.contains(&to.node)
         }
         PromotionBasis::Forced => shard.members.contains(&to.node),
+        // Since the decision, the master may have come to need neither that member nor the sentinels.
+        PromotionBasis::FencedByMember { in_sync_version } => {
+            shard.members.contains(&to.node) && shard.in_sync.version == in_sync_version
+        }
+        PromotionBasis::FencedBySentinels => {
+            shard.members.contains(&to.node) && topology.master_needs_sentinels(shard)
+        }
     };
     if !allowed {
         return Err(Rejected::NotInSync);

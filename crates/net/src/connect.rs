@@ -42,6 +42,12 @@ pub async fn is_listening(host: &str, port: u16, limit: Duration) -> bool {
     matches!(timeout(limit, connecting).await, Ok(Ok(_)))
 }
 
+/// Whether the machine at this address replies within `limit` that nothing listens on the port.
+pub async fn is_refused(host: &str, port: u16, limit: Duration) -> bool {
+    let connecting = connect_by_name(host.trim_matches(['[', ']']), port, None);
+    matches!(timeout(limit, connecting).await, Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused)
+}
+
 async fn race(
     (host, port): (&str, u16),
     known: Option<IpAddr>,

@@ -709,9 +709,10 @@ fn parse_change(call: &NodeCall<'_>) -> Result<ClusterChange, CmdError> {
             ClusterChange::SetConfigEpoch(epoch)
         }
         "failover" => match option().as_deref() {
-            None => ClusterChange::Failover { force: false, takeover: false },
-            Some("FORCE") => ClusterChange::Failover { force: true, takeover: false },
-            Some("TAKEOVER") => ClusterChange::Failover { force: true, takeover: true },
+            None => ClusterChange::Failover { force: false, accepts_split_brain: false },
+            Some("FORCE" | "TAKEOVER") => {
+                ClusterChange::Failover { force: true, accepts_split_brain: false }
+            }
             Some(_) => return Err(CmdError::Syntax),
         },
         other => unreachable!("not a topology change subcommand: {other}"),

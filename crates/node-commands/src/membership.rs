@@ -14,7 +14,7 @@ use super::setslot::change_cluster;
 
 /// `SLOTWARD HANDOVER`
 pub(super) fn handover<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
-    Box::pin(change(call, ClusterChange::Failover { force: false, takeover: false }))
+    Box::pin(change(call, ClusterChange::Failover { force: false, accepts_split_brain: false }))
 }
 
 /// `SLOTWARD FORGET node-id`

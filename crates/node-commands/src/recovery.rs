@@ -33,15 +33,24 @@ pub(super) fn rebuild<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
     })
 }
 
-/// `SLOTWARD TAKEOVER`
+/// `SLOTWARD TAKEOVER [ACCEPT-SPLIT-BRAIN]`
 pub(super) fn takeover<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
     Box::pin(async move {
         if !control::has_sentinels(call.node) {
             return Err(CmdError::text(known_error::NO_SENTINELS));
         }
+        let accepts_split_brain = match call.argv.len() {
+            2 => false,
+            3 if call.arg(2).eq_ignore_ascii_case(b"ACCEPT-SPLIT-BRAIN") => true,
+            _ => return Err(CmdError::Syntax),
+        };
         let client = call.conn.client.clone();
-        change_cluster(call.node, &client, ClusterChange::Failover { force: true, takeover: true })
-            .await?;
+        change_cluster(
+            call.node,
+            &client,
+            ClusterChange::Failover { force: true, accepts_split_brain },
+        )
+        .await?;
         call.reply.ok();
         Ok(())
     })

@@ -304,10 +304,10 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
         NodeCommand::new(
             subcommand(
                 "takeover",
-                2,
+                -2,
                 "Promotes this node, even from outside the in-sync set. \
                  Writes that it lacks are lost.",
-                &[],
+                &[Arg::word("accept-split-brain", "ACCEPT-SPLIT-BRAIN").optional()],
             )
             .audited(),
             Handler::Async(recovery::takeover),

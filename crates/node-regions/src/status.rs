@@ -93,9 +93,11 @@ pub(crate) fn node_status(node: &Node) -> NodeStatus {
     let usage = node.regions.log.usage.lock().clone();
     let slots = node.shard_slots();
     let backlog = update_backlog(node);
+    let is_loading = node.regions.is_loading_copy.load(Ordering::SeqCst);
     NodeStatus {
         slots: slots.count(),
-        incomplete: node.incomplete_slots().count(),
+        // A load that has been announced is about to empty some.
+        incomplete: node.incomplete_slots().count().max(usize::from(is_loading)),
         term: node.regions.region().map_or(0, |region| region.term),
         lag_ms: node.region_lag(&slots).map(|lag| lag.0),
         progress: stats.progress.lock().clone(),

@@ -23,6 +23,8 @@ const SWITCH_LAG_MS_MAX: u64 = 2000;
 const LOAD_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long no further copy is loaded. Covers the checks and the commit of a forced switch.
 const HOLD_TIME: Duration = Duration::from_secs(15);
+/// How often a forced switch checks the masters, if the regions keep changing meanwhile.
+const ATTEMPTS_MAX: usize = 3;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum SwitchKind {
@@ -44,10 +46,33 @@ pub(crate) async fn switch(node: &Arc<Node>, by: String, kind: SwitchKind) -> an
         pairing::committed(node).is_none() || control::has_quorum(node).await,
         "a majority of this region's sentinels is unreachable: start them, or run slotward cluster recover"
     );
-    let is_forced = kind != SwitchKind::Planned;
-    if is_forced {
-        hold_all_copies(node).await;
+    for _ in 0..ATTEMPTS_MAX {
+        if kind != SwitchKind::Planned {
+            hold_all_copies(node).await;
+        }
+        let version = regions_version(node);
+        if check_and_commit(node, by.clone(), kind, version).await? {
+            return Ok(());
+        }
+        if kind == SwitchKind::Planned || regions_version(node) == version {
+            break;
+        }
     }
+    bail!(CHANGED_MEANWHILE)
+}
+
+fn regions_version(node: &Node) -> u64 {
+    node.cluster.slot_map.load().topology().regions.version
+}
+
+/// Returns whether the switch is committed. `version` is that of the regions before the checks.
+async fn check_and_commit(
+    node: &Arc<Node>,
+    by: String,
+    kind: SwitchKind,
+    version: u64,
+) -> anyhow::Result<bool> {
+    let is_forced = kind != SwitchKind::Planned;
     let status = status::region_status(node).await;
     let region = status.region.context(NO_REGION)?;
     ensure!(
@@ -75,18 +100,21 @@ pub(crate) async fn switch(node: &Arc<Node>, by: String, kind: SwitchKind) -> an
         if own.term != region.term {
             return None;
         }
+        // A master changes the version before it empties slots for a copy.
+        if kind == SwitchKind::Forced && own.role.is_follower() && regions_version(node) != version
+        {
+            return None;
+        }
         if is_forced { Some(own.force(clock::unix_now(), peer_resync)) } else { own.claim() }
     };
     // A commit may succeed without a confirmation, or another operator may have asked for the same.
-    let is_committed = pairing::transition_by(node, by, step).await?
-        || pairing::committed(node)
-            .is_some_and(|own| matches!(own.role, Role::Primary | Role::Claiming));
-    ensure!(is_committed, CHANGED_MEANWHILE);
-    Ok(())
+    let is_reached =
+        |own: Region| own.role == Role::Primary || (own.role == Role::Claiming && !is_forced);
+    Ok(pairing::transition_by(node, by, step).await?
+        || pairing::committed(node).is_some_and(is_reached))
 }
 
-/// Loading a copy starts by emptying its slots, and a takeover ends it. If one started between the
-/// checks and the commit, the new primary would have half of those slots.
+/// Lets running loads finish, and delays new ones, each of which would fail the switch.
 async fn hold_all_copies(node: &Arc<Node>) {
     let mut calls = JoinSet::new();
     for master in members::masters(node) {
@@ -108,9 +136,7 @@ async fn hold_all_copies(node: &Arc<Node>) {
 pub(crate) async fn hold_copies(node: &Node) {
     let state = &node.regions;
     let Some(region) = state.region().filter(|region| region.role.is_follower()) else { return };
-    // A load starts in a barrier action too, so it either sees the hold or is seen below.
-    let hold = || *state.copy_hold.lock() = Some((region.term, Instant::now() + HOLD_TIME));
-    node.barrier.run(hold).await;
+    *state.copy_hold.lock() = Some((region.term, Instant::now() + HOLD_TIME));
     let deadline = Instant::now() + LOAD_TIMEOUT;
     while state.is_loading_copy.load(Ordering::SeqCst) && Instant::now() < deadline {
         sleep(TICK).await;

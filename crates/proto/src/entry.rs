@@ -46,13 +46,9 @@ impl From<&Entry> for wire::Entry {
                     members: members.iter().copied().map(Into::into).collect(),
                 })
             }
-            Entry::Promote { shard, epoch, to, basis, cut } => E::Promote(wire::Promote {
-                shard: shard.0,
-                epoch: epoch.0,
-                to: member_to_wire(*to),
-                basis: basis_to_wire(*basis).into(),
-                cut: cut.map(Into::into),
-            }),
+            Entry::Promote { shard, epoch, to, basis, cut } => {
+                promote(*shard, *epoch, *to, *basis, *cut)
+            }
             Entry::StepBack { node } => E::StepBack((*node).into()),
             Entry::ReportEnd { shard, epoch, by, end } => E::ReportEnd(wire::ReportEnd {
                 shard: shard.0,
@@ -75,6 +71,7 @@ impl From<&Entry> for wire::Entry {
                 patch_common(*kind, *version, (*prefix, *suffix), middle)
             }
             Entry::SetOpenSlot { by, slot, open } => set_open_slot(*by, open_to_wire(*slot, *open)),
+            Entry::ReportSafety { by, report } => report_safety(*by, *report),
         };
         wire::Entry { entry: Some(entry) }
     }
@@ -110,6 +107,33 @@ fn patch_common(
 
 fn set_open_slot(by: Member, open: wire::OpenSlot) -> wire::entry::Entry {
     wire::entry::Entry::SetOpenSlot(wire::SetOpenSlot { by: member_to_wire(by), open: Some(open) })
+}
+
+fn report_safety(by: Member, report: slotward_topology::SafetyReport) -> wire::entry::Entry {
+    wire::entry::Entry::ReportSafety(wire::ReportSafety {
+        by: member_to_wire(by),
+        report: Some(report.into()),
+    })
+}
+
+fn promote(
+    shard: ShardId,
+    epoch: Epoch,
+    to: Member,
+    basis: ours::PromotionBasis,
+    cut: Option<slotward_topology::DivergencePoint>,
+) -> wire::entry::Entry {
+    wire::entry::Entry::Promote(wire::Promote {
+        shard: shard.0,
+        epoch: epoch.0,
+        to: member_to_wire(to),
+        basis: basis_to_wire(basis).into(),
+        cut: cut.map(Into::into),
+        in_sync_version: match basis {
+            ours::PromotionBasis::FencedByMember { in_sync_version } => in_sync_version,
+            _ => 0,
+        },
+    })
 }
 
 fn release(group: &str, epoch: Epoch) -> wire::entry::Entry {
@@ -162,7 +186,7 @@ impl TryFrom<wire::Entry> for Entry {
             }
             E::SetInSync(set) => set.try_into()?,
             E::Promote(promote) => Entry::Promote {
-                basis: basis_from_wire(promote.basis())?,
+                basis: basis_from_wire(&promote)?,
                 shard: ShardId(promote.shard),
                 epoch: Epoch(promote.epoch),
                 to: member(promote.to, "the candidate")?,
@@ -190,6 +214,7 @@ impl TryFrom<wire::Entry> for Entry {
                 Entry::PatchCommon { kind: common_kind(kind)?, version, prefix, suffix, middle }
             }
             E::SetOpenSlot(set) => set.try_into()?,
+            E::ReportSafety(report) => report.try_into()?,
             E::Release(wire::Release { group, epoch }) => {
                 Entry::Release { group, epoch: Epoch(epoch) }
             }
@@ -217,6 +242,15 @@ impl TryFrom<wire::SetOpenSlot> for Entry {
     fn try_from(set: wire::SetOpenSlot) -> Result<Self, InvalidMessage> {
         let (slot, open) = open_from_wire(set.open)?;
         Ok(Entry::SetOpenSlot { by: member(set.by, "the entry's proposer")?, slot, open })
+    }
+}
+
+impl TryFrom<wire::ReportSafety> for Entry {
+    type Error = InvalidMessage;
+
+    fn try_from(entry: wire::ReportSafety) -> Result<Self, InvalidMessage> {
+        let report = required(entry.report, "the node's report")?.into();
+        Ok(Entry::ReportSafety { by: member(entry.by, "the entry's proposer")?, report })
     }
 }
 
@@ -301,11 +335,13 @@ fn basis_to_wire(basis: ours::PromotionBasis) -> wire::Basis {
         ours::PromotionBasis::AllRestarted => wire::Basis::AllRestarted,
         ours::PromotionBasis::NeverServed => wire::Basis::NeverServed,
         ours::PromotionBasis::Forced => wire::Basis::Forced,
+        ours::PromotionBasis::FencedByMember { .. } => wire::Basis::FencedByMember,
+        ours::PromotionBasis::FencedBySentinels => wire::Basis::FencedBySentinels,
     }
 }
 
-fn basis_from_wire(basis: wire::Basis) -> Result<ours::PromotionBasis, InvalidMessage> {
-    Ok(match basis {
+fn basis_from_wire(promote: &wire::Promote) -> Result<ours::PromotionBasis, InvalidMessage> {
+    Ok(match promote.basis() {
         wire::Basis::Unspecified => return Err(InvalidMessage::Invalid("a promotion's basis")),
         wire::Basis::RanOut => ours::PromotionBasis::RanOut,
         wire::Basis::Gone => ours::PromotionBasis::Gone,
@@ -314,6 +350,10 @@ fn basis_from_wire(basis: wire::Basis) -> Result<ours::PromotionBasis, InvalidMe
         wire::Basis::AllRestarted => ours::PromotionBasis::AllRestarted,
         wire::Basis::NeverServed => ours::PromotionBasis::NeverServed,
         wire::Basis::Forced => ours::PromotionBasis::Forced,
+        wire::Basis::FencedByMember => {
+            ours::PromotionBasis::FencedByMember { in_sync_version: promote.in_sync_version }
+        }
+        wire::Basis::FencedBySentinels => ours::PromotionBasis::FencedBySentinels,
     })
 }
 

@@ -298,12 +298,13 @@ impl From<ours::FailoverRequest> for wire::FailoverRequest {
             to: request.to.map(id_bytes),
             mode: match request.mode {
                 ours::FailoverMode::HandOver => wire::FailoverMode::HandOver,
-                ours::FailoverMode::Force | ours::FailoverMode::Takeover => {
-                    wire::FailoverMode::Force
-                }
+                ours::FailoverMode::Force
+                | ours::FailoverMode::Takeover
+                | ours::FailoverMode::UnfencedTakeover => wire::FailoverMode::Force,
             }
             .into(),
-            takeover: request.mode == ours::FailoverMode::Takeover,
+            takeover: request.mode.is_takeover(),
+            accepts_split_brain: request.mode == ours::FailoverMode::UnfencedTakeover,
         }
     }
 }
@@ -318,6 +319,9 @@ impl TryFrom<wire::FailoverRequest> for ours::FailoverRequest {
             to: request.to.as_deref().map(node_id).transpose()?,
             mode: match request.mode() {
                 wire::FailoverMode::HandOver => ours::FailoverMode::HandOver,
+                wire::FailoverMode::Force if request.takeover && request.accepts_split_brain => {
+                    ours::FailoverMode::UnfencedTakeover
+                }
                 wire::FailoverMode::Force if request.takeover => ours::FailoverMode::Takeover,
                 wire::FailoverMode::Force => ours::FailoverMode::Force,
                 wire::FailoverMode::Unspecified => {

@@ -69,6 +69,15 @@ fn topology() -> Topology {
         priority: 0,
         for_clients: client_endpoints(),
         config_epoch: EPOCH,
+        safety: slotward_topology::SafetyReport {
+            version: 3,
+            settings: slotward_topology::ShardSettings {
+                waits_in_sync: true,
+                is_durable: false,
+                stale_failover: true,
+            },
+            needs_sentinels: true,
+        },
     };
     let shard = Shard {
         id: SHARD,
@@ -228,6 +237,14 @@ fn entries_round_trip() {
             open: Some(slotward_topology::OpenSlot::Migrating(ShardId(2))),
         },
         Entry::SetOpenSlot { by: member(1), slot: 7, open: None },
+        Entry::ReportSafety { by: member(1), report: Default::default() },
+        Entry::Promote {
+            shard: ShardId(1),
+            epoch: EPOCH,
+            to: member(2),
+            basis: slotward_failover::PromotionBasis::FencedByMember { in_sync_version: 4 },
+            cut: None,
+        },
         Entry::CancelMove { id: MoveId(9) },
         Entry::Claim { group: "mymaster".into() },
         Entry::Release { group: "mymaster".into(), epoch: EPOCH },
@@ -311,6 +328,7 @@ fn node_messages_round_trip() {
         FromNode::Protocol(ToSentinel::Prepared(prepared)),
         FromNode::Protocol(request(None, FailoverMode::HandOver)),
         FromNode::Protocol(request(Some(id(2)), FailoverMode::Force)),
+        FromNode::Protocol(request(Some(id(2)), FailoverMode::UnfencedTakeover)),
     ] {
         assert_eq!(round_trip(wire::NodeMessage::from(&message)).try_into(), Ok(message));
     }

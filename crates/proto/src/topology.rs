@@ -93,6 +93,7 @@ impl From<&ours::Node> for wire::Node {
             priority: node.priority,
             for_clients: Some((&node.for_clients).into()),
             config_epoch: node.config_epoch.0,
+            safety: (node.safety.version > 0).then(|| node.safety.into()),
         }
     }
 }
@@ -115,7 +116,30 @@ impl TryFrom<wire::Node> for ours::Node {
             priority: node.priority,
             for_clients: node.for_clients.unwrap_or_default().try_into()?,
             config_epoch: Epoch(node.config_epoch),
+            safety: node.safety.map(Into::into).unwrap_or_default(),
         })
+    }
+}
+
+impl From<ours::SafetyReport> for wire::SafetyReport {
+    fn from(report: ours::SafetyReport) -> Self {
+        let ours::SafetyReport { version, settings, needs_sentinels } = report;
+        let ours::ShardSettings { waits_in_sync, is_durable, stale_failover } = settings;
+        wire::SafetyReport { version, waits_in_sync, is_durable, stale_failover, needs_sentinels }
+    }
+}
+
+impl From<wire::SafetyReport> for ours::SafetyReport {
+    fn from(report: wire::SafetyReport) -> Self {
+        let wire::SafetyReport {
+            version,
+            waits_in_sync,
+            is_durable,
+            stale_failover,
+            needs_sentinels,
+        } = report;
+        let settings = ours::ShardSettings { waits_in_sync, is_durable, stale_failover };
+        ours::SafetyReport { version, settings, needs_sentinels }
     }
 }
 

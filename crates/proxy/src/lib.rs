@@ -10,6 +10,7 @@
 mod merge;
 mod pipeline;
 mod policy;
+mod pop;
 mod rejection;
 mod split;
 
@@ -18,6 +19,7 @@ pub use policy::{
     CROSS_SLOT, CROSS_SLOT_TRANSACTION, CURSOR_COUNTER_BITS, cursor_prefix,
     is_notification_channel, policy_of,
 };
+pub use pop::Pop;
 pub use rejection::Rejection;
 pub use slotward_commands::{ProxyPolicy as Policy, ReplyMerge as Merge};
 pub use split::SplitTransaction;

@@ -45,8 +45,8 @@ const GRPC_MESSAGE_BYTES_MAX: usize = 64 << 20;
 const SNAPSHOT_EVERY: u64 = 2000;
 /// File descriptors reserved for files and other sentinels.
 const RESERVED_FDS: u64 = 128;
-/// File descriptors reserved for nodes, each of which connects to every sentinel.
-const NODE_FDS: u64 = 1024;
+/// File descriptors reserved for nodes, each of which has two connections to every sentinel.
+const NODE_FDS: u64 = 2048;
 /// Timeout for a graceful shutdown.
 const STOP_TIMEOUT: Duration = Duration::from_secs(3);
 

@@ -144,6 +144,7 @@ fn shard(view: &SentinelView, shard: &Shard) -> Value {
         })
         .collect();
     let open = view.topology.moves.open_slots_of(shard.id);
+    let settings = view.topology.shard_settings(shard);
     let importing = open.filter(|(_, open)| matches!(open, OpenSlot::Importing(_)));
     json!({
         "id": shard.id.0,
@@ -156,6 +157,12 @@ fn shard(view: &SentinelView, shard: &Shard) -> Value {
         "importing": importing.map(|(slot, _)| slot.get()).collect::<Vec<_>>(),
         "master": shard.master.node.to_string(),
         "promotable_version": shard.in_sync.version,
+        "fencing": view.fencing.get(&shard.id).map(|fencing| fencing.name()),
+        "settings": {
+            "write-acks": if settings.waits_in_sync { "insync" } else { "async" },
+            "insync-durable": settings.is_durable,
+            "stale-replica-failover": settings.stale_failover,
+        },
         "takeovers": shard.takeovers.iter().map(takeover).collect::<Vec<_>>(),
         "members": members,
     })

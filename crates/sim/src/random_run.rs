@@ -76,6 +76,22 @@ pub fn plan(seed: u64) -> Plan {
         drift_percent: u64::from(timing.drift_percent),
         timing: Timing { fencing_strict: strict, ..timing },
         repl_timeout_us: random.one_of(&[2_000, 6_000]) * MS,
+        has_lifelines: forces_promotions(seed),
+    }
+}
+
+/// Whether replicas outside the in-sync set are promoted in this seed's run.
+fn forces_promotions(seed: u64) -> bool {
+    seed % 4 == 3
+}
+
+/// Requests a takeover on some node, or changes its `stale-replica-failover`.
+fn invite_forced_promotion(world: &mut World, random: &mut Random) {
+    let node = random.one_of(&world.nodes().collect::<Vec<_>>());
+    match random.below(3) {
+        0 => world.send_if_running(node, NodeEvent::FailoverRequested(FailoverMode::Takeover)),
+        1 => world.stale_failover.extend([node]),
+        _ => world.stale_failover.retain(|other| *other != node),
     }
 }
 
@@ -89,6 +105,9 @@ pub fn simulate(mut world: World, seed: u64) -> Result<Report, String> {
     world.faults = Faults::random(&mut random);
     for _ in 0..6 + random.below(12) {
         inject_fault(&mut world, &mut random);
+        if forces_promotions(seed) {
+            invite_forced_promotion(&mut world, &mut random);
+        }
         world.run_for(20 + random.below(1_400));
         if world.violation().is_some() {
             break;

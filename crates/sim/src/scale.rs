@@ -30,6 +30,7 @@ pub fn scale(shards: usize, clock: RealClock) -> Result<String, String> {
         timing: Timing::default(),
         drift_percent: 8,
         repl_timeout_us: 60_000_000,
+        has_lifelines: true,
     });
     world.clients_paused = true;
     world.measure(clock);

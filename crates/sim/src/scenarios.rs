@@ -4,6 +4,8 @@
 //! A scenario drives one exact interleaving that random runs rarely reach. Bugs that random runs
 //! find quickly are covered by the randomized tests in `tests/`.
 
+mod forced;
+
 use slotward_failover::{
     Entry, FailoverMode, FailoverRequest, NodeEvent, Outcome, PeerMessage, Plant, Prepare,
     PromotionBasis, SentinelEvent, SentinelId, ToNode, plant,
@@ -43,6 +45,10 @@ const fn with_two_nodes(
     Scenario { name, bug, script, plan: |seed| Plan::one_shard(seed, 2) }
 }
 
+fn with_lifelines(seed: u64, nodes: usize) -> Plan {
+    Plan { has_lifelines: true, ..Plan::one_shard(seed, nodes) }
+}
+
 /// All scenarios.
 pub const SCENARIOS: &[Scenario] = &[
     with_three_nodes("volatile_revocation", Plant::RevocationNotDurable, volatile_revocation),
@@ -70,6 +76,30 @@ pub const SCENARIOS: &[Scenario] = &[
         plan: |seed| Plan { sentinels: 5, voters: 3, ..Plan::one_shard(seed, 3) },
     },
     with_three_nodes("forced_failover_waits_for_lease", Plant::NoLeaseWait, forced_too_early),
+    Scenario {
+        name: "takeover_with_a_late_prepare",
+        bug: Plant::ForcedWaitFromStart,
+        script: forced::takeover_with_a_late_prepare,
+        plan: |seed| with_lifelines(seed, 3),
+    },
+    Scenario {
+        name: "takeover_across_a_partition",
+        bug: Plant::ForcedWithoutFence,
+        script: forced::takeover_across_a_partition,
+        plan: |seed| with_lifelines(seed, 3),
+    },
+    Scenario {
+        name: "stale_failover_on_one_node",
+        bug: Plant::ForcedWithoutFence,
+        script: forced::stale_failover_on_one_node,
+        plan: |seed| with_lifelines(seed, 2),
+    },
+    Scenario {
+        name: "lone_master_misses_a_replica",
+        bug: Plant::ForcedWithoutFence,
+        script: forced::lone_master_misses_a_replica,
+        plan: |seed| with_lifelines(seed, 2),
+    },
     with_two_nodes("stale_decision", Plant::NoMembershipCheck, stale_decision),
     with_two_nodes("in_sync_updates_reordered", Plant::NoVersionCheck, in_sync_updates_reordered),
     with_three_nodes(

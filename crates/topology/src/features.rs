@@ -29,10 +29,12 @@ impl Features {
     pub const ACTIVE_ACTIVE: Features = Features(1 << 5);
     /// Up to five such regions, and the types of merge version 2.
     pub const ACTIVE_ACTIVE_V2: Features = Features(1 << 6);
+    /// Settings that apply to a whole shard, and forced promotions that the log verifies.
+    pub const SHARD_SETTINGS: Features = Features(1 << 7);
     /// All features supported by this version.
-    pub const ALL: Features = Features(0b111_1111);
+    pub const ALL: Features = Features(0b1111_1111);
 
-    const NAMES: [(Features, &str); 7] = [
+    const NAMES: [(Features, &str); 8] = [
         (Features::FORCED_PROMOTION, "forced-promotion"),
         (Features::SHARED_STATE_DELTAS, "common-deltas"),
         (Features::OPEN_SLOTS, "open-slots"),
@@ -40,6 +42,7 @@ impl Features {
         (Features::REGIONS, "regions"),
         (Features::ACTIVE_ACTIVE, "active-active"),
         (Features::ACTIVE_ACTIVE_V2, "active-active-v2"),
+        (Features::SHARD_SETTINGS, "shard-settings"),
     ];
 
     /// Whether every feature of `other` is in this set.

@@ -17,6 +17,7 @@ mod ranges;
 pub mod rebalance;
 mod redirect;
 mod render;
+mod safety;
 mod slot_map;
 mod topology;
 mod unmanaged;
@@ -30,6 +31,7 @@ pub use patch::TopologyPatch;
 pub use ranges::{InvalidRange, SlotRanges, to_ranges};
 pub use redirect::{CROSS_SLOT, ClusterDown, Route};
 pub use render::{BusLink, BusTraffic, TopologyView, info, links, nodes, replicas, shards, slots};
+pub use safety::{SafetyReport, ShardSettings};
 pub use slot_map::SlotMap;
 pub use topology::{
     DivergencePoint, Health, InSyncSet, InvalidTiming, Liveness, Member, Node, NodeHealth,

@@ -374,6 +374,7 @@ mod tests {
             priority: 100,
             for_clients: ClientEndpoints::default(),
             config_epoch: Epoch(0),
+            safety: Default::default(),
         }
     }
 

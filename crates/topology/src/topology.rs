@@ -85,6 +85,9 @@ pub struct Node {
     /// Set by `CLUSTER SET-CONFIG-EPOCH` while the node had no shard, or raised above all other
     /// epochs at its last promotion. For display only: see [`Topology::config_epoch`].
     pub config_epoch: Epoch,
+    /// The node's last report. Serialized separately, like [`Topology::unmanaged`].
+    #[serde(skip)]
+    pub safety: crate::SafetyReport,
 }
 
 impl Node {

@@ -26,11 +26,16 @@ const TAKEOVER_RETRY: Duration = Duration::from_secs(10);
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Executes one step and returns its result as a sentence.
-pub(super) fn execute(access: &Access, contact: &str, action: &Action) -> anyhow::Result<String> {
+pub(super) fn execute(
+    access: &Access,
+    contact: &str,
+    action: &Action,
+    accepts_split_brain: bool,
+) -> anyhow::Result<String> {
     let executor = Executor { access, contact: contact.to_owned() };
     match action {
         Action::Rebuild { node, .. } => rebuild(access, node),
-        Action::Promote { shard, node } => executor.promote(shard, node),
+        Action::Promote { shard, node } => executor.promote(shard, node, accepts_split_brain),
         Action::Recreate(recreation) => executor.recreate(recreation),
     }
 }
@@ -103,16 +108,26 @@ impl Executor<'_> {
         Ok(())
     }
 
-    fn promote(&self, name: &str, node: &Target) -> anyhow::Result<String> {
+    fn promote(
+        &self,
+        name: &str,
+        node: &Target,
+        accepts_split_brain: bool,
+    ) -> anyhow::Result<String> {
         let before = self.status()?;
         let shard = before.shard_of(&node.id).context("the node has left its shard")?;
         let endpoint = before.node(&node.id).map(|node| node.endpoint(self.access));
         let endpoint = endpoint.unwrap_or_default();
+        let mut takeover = vec!["SLOTWARD", "TAKEOVER"];
+        // Older versions know neither the option nor the risk.
+        takeover.extend(
+            (accepts_split_brain && shard.fencing.is_some()).then_some("ACCEPT-SPLIT-BRAIN"),
+        );
         let after = self.converge(
             &format!("promote {}", node.address),
             TAKEOVER_RETRY,
             |status| status.shard_of(&node.id).is_some_and(|shard| shard.serves()),
-            |_| call(&mut self.access.connect(&endpoint)?, &["SLOTWARD", "TAKEOVER"]).map(drop),
+            |_| call(&mut self.access.connect(&endpoint)?, &takeover).map(drop),
         )?;
         let now = after.shard_of(&node.id).expect("promoted node has a shard");
         let records = || now.takeovers.iter().filter(|record| record.epoch > shard.epoch);

@@ -74,7 +74,7 @@ pub(crate) fn remove_lost_master(
         // Older versions cannot take slots from dead nodes.
         let (mut client, contact) = access.connect_any()?;
         survey::call(&mut client, &["SLOTWARD", "TOPOLOGY"])?;
-        note(&execute::execute(access, &contact, &step.action)?);
+        note(&execute::execute(access, &contact, &step.action, false)?);
     }
     Ok(true)
 }

@@ -33,6 +33,9 @@ pub struct Recover {
     /// Execute the plan without confirmation
     #[arg(long)]
     yes: bool,
+    /// Go on even if a master may still serve. Its clients' writes would be lost
+    #[arg(long)]
+    accept_split_brain: bool,
     /// Print the steps and their results as one JSON document
     #[arg(long)]
     json: bool,
@@ -115,16 +118,23 @@ impl Recovery<'_> {
         if plan.rebuilds() {
             self.print("Shards that are still down after that are planned next.")?;
         }
+        ensure!(
+            plan.unfenced.is_empty() || self.options.accept_split_brain,
+            "{} may only be cut off, and would then go on serving beside the new master. Make sure that it is \
+             down, then add --accept-split-brain",
+            plan.unfenced.join(" or ")
+        );
         if !self.options.yes {
             confirm()?;
             let now = plan::plan(&Survey::collect(self.access));
             ensure!(
-                now.actions().eq(plan.actions()),
+                now.actions().eq(plan.actions()) && now.unfenced == plan.unfenced,
                 "the cluster has changed meanwhile: run this command again"
             );
         }
         for (index, action) in plan.actions().enumerate() {
-            let result = execute::execute(self.access, contact, action)?;
+            let result =
+                execute::execute(self.access, contact, action, self.options.accept_split_brain)?;
             self.print(&result)?;
             self.report.steps[first + index].result = Some(result);
         }

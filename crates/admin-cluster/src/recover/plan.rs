@@ -60,6 +60,8 @@ pub(super) struct Plan {
     pub(super) blocked: Vec<String>,
     /// The nodes that a rebuild leaves out.
     pub(super) unreachable: Vec<Unreachable>,
+    /// Nodes that may still serve, and that the steps would not stop.
+    pub(super) unfenced: Vec<String>,
     /// The cluster is likely to change by itself: a longer wait may save data.
     pub(super) in_flux: bool,
 }
@@ -135,16 +137,40 @@ pub(super) fn plan(survey: &Survey) -> Plan {
         let action = Action::Rebuild { node: node.clone(), version: newest.version };
         plan.steps.push(Step { action, loses });
         plan.unreachable.clone_from(&survey.unreachable);
+        let silent = survey.unreachable.iter().map(|node| &node.address);
+        plan.unfenced.extend(silent.filter(|it| !survey.is_vacated(it)).cloned());
         return plan;
     }
     match &survey.status {
-        Some(status) if !is_newer => plan_shards(&mut plan, status, &survey.probes),
+        Some(status) if !is_newer => {
+            plan_shards(&mut plan, status, &survey.probes);
+            plan.unfenced =
+                plan.actions().filter_map(|it| unfenced_master(survey, status, it)).collect();
+        }
         _ => {
             plan.blocked.push("the sentinels return no current status: try again".to_owned());
             plan.in_flux = true;
         }
     }
     plan
+}
+
+/// The address of the master that the action replaces, if it may go on serving.
+fn unfenced_master(survey: &Survey, status: &Status, action: &Action) -> Option<String> {
+    let (Action::Promote { shard, .. } | Action::Recreate(Recreation { shard, .. })) = action
+    else {
+        return None;
+    };
+    let shard = status.shards.iter().find(|it| it.name == *shard)?;
+    let master = shard.members.first()?;
+    let is_fenced = match shard.fencing.as_deref()? {
+        "possible" => true,
+        "unknown" => {
+            survey.refused.contains(&master.address) || is_replaced(master, status, &survey.probes)
+        }
+        _ => false,
+    };
+    (!is_fenced).then(|| master.address.clone())
 }
 
 /// What a rebuild may lose, if these nodes could not be asked for their topology.

@@ -2,6 +2,8 @@
 //! the addresses of failed nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io::ErrorKind;
+use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
 use std::thread;
 use std::time::Duration;
 
@@ -61,6 +63,9 @@ pub(super) struct Shard {
     pub(super) members: Vec<Node>,
     #[serde(default)]
     pub(super) takeovers: Vec<Takeover>,
+    /// Whether the sentinels can stop the master. Older versions do not say.
+    #[serde(default)]
+    pub(super) fencing: Option<String>,
 }
 
 #[derive(Debug, Clone, Deserialize)]
@@ -161,6 +166,10 @@ pub(super) struct Survey {
     pub(super) status: Option<Status>,
     /// Probe results by address. Unreachable addresses are absent.
     pub(super) probes: BTreeMap<String, Probe>,
+    /// The addresses of unreachable nodes and failed masters at which nothing listens.
+    pub(super) refused: BTreeSet<String>,
+    /// The addresses at which a server has replied, but without this cluster's topology.
+    pub(super) strangers: BTreeSet<String>,
 }
 
 impl Survey {
@@ -173,6 +182,13 @@ impl Survey {
         });
         survey.status = status(access, order.iter().take(3).map(|(address, _)| address)).ok();
         survey.probes = survey.status.iter().flat_map(|status| probes(access, status)).collect();
+        let down = survey.status.iter().flat_map(|status| &status.shards).filter(|it| !it.serves());
+        let masters = down.filter_map(|shard| shard.members.first()).map(|node| &node.address);
+        let unreachable = survey.unreachable.iter().map(|node| &node.address);
+        let suspects: Vec<String> = masters.chain(unreachable).cloned().collect();
+        let is_refused = in_parallel(&suspects, is_refused);
+        survey.refused =
+            suspects.into_iter().zip(is_refused).filter(|it| it.1).map(|it| it.0).collect();
         survey
     }
 
@@ -200,6 +216,9 @@ impl Survey {
                         survey.topologies.push((address, topologies));
                     }
                     Err(error) => {
+                        if !error.is::<ClientError>() {
+                            survey.strangers.insert(address.clone());
+                        }
                         let error = format!("{error:#}");
                         survey.unreachable.push(Unreachable { address, error });
                     }
@@ -207,6 +226,11 @@ impl Survey {
             }
         }
         survey
+    }
+
+    /// Whether the node that had this address is known to be gone.
+    pub(super) fn is_vacated(&self, address: &str) -> bool {
+        self.refused.contains(address) || self.strangers.contains(address)
     }
 
     pub(super) fn has_quorum(&self) -> bool {
@@ -236,6 +260,16 @@ impl Survey {
         let errors: Vec<&str> = self.unreachable.iter().map(|node| node.error.as_str()).collect();
         errors.join("; ")
     }
+}
+
+/// Whether the machine at this address replies that nothing listens on the port.
+fn is_refused(address: &str) -> bool {
+    let is_refused = |address: &SocketAddr| {
+        let connected = TcpStream::connect_timeout(address, PROBE_TIMEOUT);
+        connected.is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused)
+    };
+    let resolved: Vec<SocketAddr> = address.to_socket_addrs().into_iter().flatten().collect();
+    !resolved.is_empty() && resolved.iter().all(is_refused)
 }
 
 /// The addresses of the seed nodes and of every node they know.

@@ -8,6 +8,7 @@ mod link;
 mod persist;
 mod release;
 mod rules;
+mod safety;
 mod stop;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -30,6 +31,7 @@ use crate::message::{
 use crate::plant::enforced;
 use crate::promise_for;
 use persist::PendingPersist;
+use safety::ProposedReport;
 use stop::{GracefulStop, RunState};
 
 /// Grace period for receiving only stale topologies, as happens while a starting sentinel replays
@@ -134,6 +136,7 @@ pub struct NodeMachine {
     run_state: RunState,
     /// This node's final offset as a deposed master, kept until it is committed to the Raft log.
     final_offset: Option<FinalOffset>,
+    proposed_report: Option<ProposedReport>,
     last_id: u64,
 }
 
@@ -212,6 +215,7 @@ impl NodeMachine {
             stopping: None,
             run_state: RunState::Running,
             final_offset: None,
+            proposed_report: None,
             last_id: 0,
             config,
         }
@@ -240,6 +244,7 @@ impl NodeMachine {
         // to writes made under an expired lease.
         self.announce_required_replicas(effects);
         self.register(now, effects);
+        self.report_safety(now, data, effects);
         self.report_final_offset(now, effects);
         self.stop(now, effects);
         self.detect_first_write(now, data);
@@ -880,8 +885,9 @@ impl NodeMachine {
     fn announce_lease(&mut self, now: Millis, data: DataPlane, effects: &mut Vec<NodeEffect>) {
         let until = match (&self.role_state, self.shard()) {
             (RoleState::Master(master), Some(shard)) if self.may_serve(now, master, shard) => {
+                let needs_sentinels = self.needs_sentinels(data);
                 let until =
-                    master.lease_until(shard, &self.timing, self.majority(), data.stale_failover);
+                    master.lease_until(shard, &self.timing, self.majority(), needs_sentinels);
                 Some((master.epoch, until))
             }
             _ => None,
@@ -1006,7 +1012,7 @@ impl NodeMachine {
         let may_request = match self.role() {
             NodeRole::Replica => true,
             // The node promised in a failover that found no successor, or is a restarted master.
-            NodeRole::Halted => mode == FailoverMode::Takeover,
+            NodeRole::Halted => mode.is_takeover(),
             NodeRole::Master | NodeRole::Unassigned => false,
         };
         let Some(shard) = self.shard().filter(|_| may_request) else { return };

@@ -185,19 +185,18 @@ impl Mastership {
     }
 
     /// The time until which no other node can accept writes, as far as this node knows.
-    ///
-    /// With `stale_failover` every replica is a possible successor, so replica promises count only
-    /// if all replicas are in sync. This is the master's own setting; the leader checks the
-    /// candidate's.
     pub(super) fn lease_until(
         &self,
         shard: &Shard,
         timing: &Timing,
         majority: usize,
-        stale_failover: bool,
+        needs_sentinels: bool,
     ) -> Millis {
         let from_sentinels = self.sentinel_lease(timing, majority);
-        if stale_failover && shard.in_sync.members.len() < shard.members.len() {
+        if planted(Plant::LeaseNeverExpires) && !self.replicas.is_empty() {
+            return FOREVER;
+        }
+        if needs_sentinels {
             return from_sentinels;
         }
         // Either lease suffices, because a successor outwaits both: the leader waits for the

@@ -10,7 +10,7 @@ pub use machine::NodeMachine;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
-use slotward_topology::{Member, ReleasedGroup, ShardId, Topology};
+use slotward_topology::{Member, ReleasedGroup, ShardId, ShardSettings, Topology};
 use slotward_types::{Epoch, Millis, ReplId, ReplOffset};
 
 use crate::entry::{Entry, Registration, Rejected};
@@ -246,8 +246,8 @@ pub struct DataPlane {
     /// Whether replies wait for the whole in-sync set. If so, lagging replicas are removed from the
     /// set, because they would stall all clients.
     pub in_sync: bool,
-    /// `stale-replica-failover`: replicas outside the in-sync set may be promoted, too.
-    pub stale_failover: bool,
+    /// This node's own values of the settings that apply to a whole shard.
+    pub settings: ShardSettings,
     /// The number of rollback files on the node.
     pub rollback_files: u32,
     /// Whether search indexes are being built.

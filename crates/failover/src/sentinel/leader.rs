@@ -3,6 +3,10 @@
 //! A failover needs no durable state of its own: sentinels resend votes, nodes persist promises,
 //! and the outcome is a log entry. A new leader starts over.
 
+mod forced;
+
+pub use forced::Fencing;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use slotward_topology::{DivergencePoint, Features, Member, Phase, Shard, ShardId, Topology};
@@ -118,7 +122,7 @@ enum Reason {
     /// A manual failover without the master's consent.
     Forced { to: Option<NodeId> },
     /// An operator has named a member that is outside the in-sync set, or has priority 0.
-    Takeover { to: NodeId },
+    Takeover { to: NodeId, accepts_split_brain: bool },
     /// The same master continues: its epoch was revoked, or a newer one was promised (rule 7).
     Confirm,
 }
@@ -148,6 +152,8 @@ struct Failover {
     stage: Stage,
     prepare_sent_at: Option<Millis>,
     replies: BTreeMap<NodeId, Prepared>,
+    /// The time of each node's first reply.
+    replied_at: BTreeMap<NodeId, Millis>,
     /// The time a candidate first became available.
     candidate_since: Option<Millis>,
 }
@@ -161,7 +167,7 @@ impl Reason {
     /// The successor, if it is chosen in advance.
     fn successor(self) -> Option<NodeId> {
         match self {
-            Reason::HandOver { to } | Reason::Takeover { to } => Some(to),
+            Reason::HandOver { to } | Reason::Takeover { to, .. } => Some(to),
             Reason::Forced { to } => to,
             Reason::Down | Reason::Confirm => None,
         }
@@ -181,6 +187,7 @@ impl Failover {
             stage,
             prepare_sent_at: None,
             replies: BTreeMap::new(),
+            replied_at: BTreeMap::new(),
             candidate_since: None,
         }
     }
@@ -259,11 +266,12 @@ impl LeaderState {
         self.last_requests.insert(request.shard, request) != Some(request)
     }
 
-    pub(super) fn on_prepared(&mut self, prepared: Prepared) {
+    pub(super) fn on_prepared(&mut self, now: Millis, prepared: Prepared) {
         if let Some(failover) = self.failovers.get_mut(&prepared.shard)
             && prepared.epoch == failover.epoch.next()
         {
             failover.replies.insert(prepared.from.node, prepared);
+            failover.replied_at.entry(prepared.from.node).or_insert(now);
         }
     }
 
@@ -400,10 +408,13 @@ impl LeaderState {
         let running = self.failovers.get(&shard.id).map(|failover| failover.reason);
         if let Some(to) = forced_takeover_target(view, shard, request) {
             // A takeover replaces a failover that finds no successor.
-            if running.is_none_or(|reason| reason == Reason::Down) {
+            let accepts_split_brain = request.mode == FailoverMode::UnfencedTakeover;
+            let unaccepted = Reason::Takeover { to, accepts_split_brain: false };
+            let is_replaced = |it| it == Reason::Down || (accepts_split_brain && it == unaccepted);
+            if running.is_none_or(is_replaced) {
                 publish_master(effects, "+try-failover", view.topology, shard, "");
-                self.failovers
-                    .insert(shard.id, Failover::new(now, shard.epoch, Reason::Takeover { to }));
+                let reason = Reason::Takeover { to, accepts_split_brain };
+                self.failovers.insert(shard.id, Failover::new(now, shard.epoch, reason));
             }
             return;
         }
@@ -442,7 +453,7 @@ fn forced_takeover_target(
     let needs_force =
         !is_eligible && member != shard.master && shard.members.contains(&member.node);
     let is_possible = view.features.includes(Features::FORCED_PROMOTION);
-    (request.mode == FailoverMode::Takeover && needs_force && is_possible).then_some(member.node)
+    (request.mode.is_takeover() && needs_force && is_possible).then_some(member.node)
 }
 
 /// Whether the epoch must end even if its master is alive: a sentinel that can reach the master has
@@ -534,6 +545,15 @@ impl Failover {
             Reason::Forced { .. } | Reason::Takeover { .. }
                 if now.since(self.started_at) > FORCE_TIMEOUT =>
             {
+                if self.fence(now, view, shard).is_none() {
+                    publish_master(
+                        effects,
+                        "-failover-abort-split-brain",
+                        view.topology,
+                        shard,
+                        "",
+                    );
+                }
                 return Decision::GiveUp;
             }
             Reason::Forced { .. } | Reason::Takeover { .. } => {}
@@ -719,73 +739,6 @@ impl Failover {
         let basis =
             if all_restarted { PromotionBasis::AllRestarted } else { PromotionBasis::RanOut };
         Decision::Commit(best.from, basis)
-    }
-
-    /// Selects a member outside the in-sync set: the operator's choice or, after a delay, a member
-    /// with the most data or with `stale-replica-failover`. The master's lease does not depend on
-    /// such a member's promise, so the leader waits for that lease to expire.
-    fn choose_forced(&self, now: Millis, view: &LeaderView<'_>, shard: &Shard) -> Decision {
-        let timing = &view.topology.timing;
-        let may_be_forced = |reply: &Prepared| {
-            let node = reply.from.node;
-            let beat = view.nodes.get(&node).and_then(|watched| watched.heartbeat.as_ref());
-            let accepts_loss = beat.is_some_and(|beat| beat.stale_failover);
-            view.priority(node) > 0 && (accepts_loss || self.has_most_data(now, view, shard, reply))
-        };
-        let (wait, requested_node) = match self.reason {
-            Reason::Takeover { to } => (timing.promise(), Some(to)),
-            Reason::Down => (timing.down_after + timing.down_after, None),
-            _ => return Decision::Wait,
-        };
-        let is_eligible = |reply: &&Prepared| {
-            requested_node.map_or_else(|| may_be_forced(reply), |to| reply.from.node == to)
-        };
-        let candidates: Vec<Prepared> =
-            self.valid_replies(view, shard).filter(is_eligible).copied().collect();
-        // The candidate cannot outwait the replicas' lease, so the leader does, unless the master
-        // has replied that it halted. This fences only a master that has an in-sync replica which
-        // the prepare reaches promptly, since the wait starts with the failover, or that depends on
-        // the sentinels' lease (`stale-replica-failover`).
-        let has_halted =
-            self.replies.get(&shard.master.node).is_some_and(|old| old.from == shard.master);
-        let is_fenced =
-            (has_halted || now.since(self.started_at) >= wait) && acks_expired(view, shard);
-        if candidates.is_empty()
-            || !is_fenced
-            || !view.features.includes(Features::FORCED_PROMOTION)
-        {
-            return Decision::Wait;
-        }
-        Decision::Commit(self.best_candidate(view, shard, &candidates).from, PromotionBasis::Forced)
-    }
-
-    /// Whether a restarted in-sync member has all surviving data: no other member has reported a
-    /// later write, and every in-sync member has replied or lost its directory.
-    fn has_most_data(
-        &self,
-        now: Millis,
-        view: &LeaderView<'_>,
-        shard: &Shard,
-        candidate: &Prepared,
-    ) -> bool {
-        let in_sync = &shard.in_sync.members;
-        let replies = || self.valid_replies(view, shard);
-        let is_accounted_for = |member: &Member| {
-            replies().any(|reply| reply.from.node == member.node)
-                || view.is_replaced(now, member.node)
-        };
-        // The AOF omits the pings at the end of the stream.
-        let last_write = |reply: &Prepared| {
-            let beat =
-                view.nodes.get(&reply.from.node).and_then(|watched| watched.heartbeat.as_ref());
-            let beat =
-                beat.filter(|beat| in_sync.contains(&beat.from) && beat.history == reply.history);
-            beat.map_or(reply.history, |beat| ReplPosition { offset: beat.written, ..beat.history })
-        };
-        in_sync.iter().any(|member| member.node == candidate.from.node)
-            && candidate.history.offset > ReplOffset(0)
-            && in_sync.iter().all(is_accounted_for)
-            && replies().all(|reply| last_write(reply) <= candidate.history)
     }
 
     /// Whether every reachable member has replied. An objectively down master is not waited for.

@@ -10,7 +10,7 @@ use slotward_types::{Epoch, Millis, NodeId, ReplOffset};
 
 use super::announce::{instance, publish, publish_data_loss, publish_master, publish_new_epoch};
 use super::disks::disk_event;
-use super::leader::{LeaderState, LeaderView};
+use super::leader::{Fencing, LeaderState, LeaderView};
 use super::requests::RecentRequests;
 use super::watch::WatchedNode;
 use super::{
@@ -290,6 +290,11 @@ impl SentinelMachine {
                 self.on_opened(now, stream, member, effects);
             }
             SentinelEvent::StreamClosed(stream) => self.on_closed(now, stream, effects),
+            SentinelEvent::Lifeline { of, is_open } => {
+                if let Some(watched) = self.nodes.get_mut(&of.node) {
+                    watched.on_lifeline(now, of.incarnation, is_open);
+                }
+            }
             SentinelEvent::RoundTrip(stream, round_trip) => {
                 let node = self.streams.get(&stream);
                 if let Some(watched) = node.and_then(|node| self.nodes.get_mut(node)) {
@@ -398,7 +403,7 @@ impl SentinelMachine {
                 if let Some(leader_state) =
                     self.leader_state.as_mut().filter(|_| prepared.from.node == node)
                 {
-                    leader_state.on_prepared(prepared);
+                    leader_state.on_prepared(now, prepared);
                 }
             }
             ToSentinel::Failover(request) => self.on_request(now, request, effects),
@@ -866,8 +871,18 @@ impl SentinelMachine {
     }
 
     fn step_leader(&mut self, now: Millis, effects: &mut Vec<SentinelEffect>) {
-        let Some(leader_state) = &mut self.leader_state else { return };
-        let view = LeaderView {
+        let Some(mut leader_state) = self.leader_state.take() else { return };
+        let mut last_id = self.last_id;
+        for (shard, epoch) in leader_state.step(now, &self.view(), &mut last_id, effects) {
+            self.revoke(shard, epoch);
+        }
+        self.last_id = last_id;
+        self.leader_state = Some(leader_state);
+        self.persist(effects);
+    }
+
+    fn view(&self) -> LeaderView<'_> {
+        LeaderView {
             me: self.id,
             topology: &self.topology,
             nodes: &self.nodes,
@@ -875,11 +890,12 @@ impl SentinelMachine {
             voters: &self.voters,
             master_offsets: &self.master_offsets,
             features: self.features,
-        };
-        for (shard, epoch) in leader_state.step(now, &view, &mut self.last_id, effects) {
-            self.revoke(shard, epoch);
         }
-        self.persist(effects);
+    }
+
+    /// Whether the shard's master could be stopped for a forced promotion, as seen from here.
+    pub fn fencing(&self, now: Millis, shard: &Shard) -> Fencing {
+        self.view().fencing(now, shard)
     }
 
     fn probe(&mut self, now: Millis, effects: &mut Vec<SentinelEffect>) {

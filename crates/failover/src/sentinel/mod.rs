@@ -9,6 +9,7 @@ mod requests;
 mod tests;
 mod watch;
 
+pub use leader::Fencing;
 pub use machine::SentinelMachine;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -43,6 +44,14 @@ pub enum SentinelEvent {
     StreamOpened(StreamId, Member),
     /// A stream ended.
     StreamClosed(StreamId),
+    /// A node's idle connection has opened or closed. A running node never closes it, and a firewall
+    /// has no packet of it to reject.
+    Lifeline {
+        /// The node's incarnation.
+        of: Member,
+        /// Whether it is open now.
+        is_open: bool,
+    },
     /// The measured round-trip time of this stream.
     RoundTrip(StreamId, Millis),
     /// A message from a node on this stream.

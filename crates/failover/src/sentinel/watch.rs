@@ -6,6 +6,9 @@ use slotward_types::{Incarnation, Millis};
 use super::StreamId;
 use crate::message::{DiskStatus, Heartbeat};
 
+/// After this much silence, a closed lifeline proves nothing: TCP's keepalive may have ended it.
+const LIFELINE_SILENCE_MAX: Millis = Millis(60_000);
+
 /// One node, as this sentinel sees it.
 #[derive(Debug)]
 pub(super) struct WatchedNode {
@@ -16,6 +19,7 @@ pub(super) struct WatchedNode {
     pub(super) heartbeat: Option<Heartbeat>,
     pub(super) stream: Option<StreamId>,
     closed: Option<ClosedStream>,
+    has_lifeline: bool,
     /// The round-trip time to the node.
     pub(super) round_trip: Millis,
     /// Whether `+sdown` has been published.
@@ -44,6 +48,7 @@ impl WatchedNode {
             heartbeat: None,
             stream: None,
             closed: None,
+            has_lifeline: false,
             round_trip: Millis(0),
             sdown: false,
             disk_unhealthy_since: None,
@@ -79,6 +84,18 @@ impl WatchedNode {
         let wait = self.reconnect_wait(timing);
         self.closed = Some(ClosedStream { at: now, probed_at: now, probe_connected: false, wait });
         true
+    }
+
+    pub(super) fn on_lifeline(&mut self, now: Millis, incarnation: Incarnation, is_open: bool) {
+        let is_evidence = is_open || now.since(self.last_seen) <= LIFELINE_SILENCE_MAX;
+        if incarnation == self.incarnation && is_evidence {
+            self.has_lifeline = is_open;
+        }
+    }
+
+    /// Whether the process has a connection that it has not closed.
+    pub(super) fn is_connected(&self) -> bool {
+        self.stream.is_some() || self.has_lifeline
     }
 
     /// Drops the evidence that the node has exited. It may have returned without connecting here.
@@ -129,11 +146,12 @@ impl WatchedNode {
         }
     }
 
-    /// Whether the process is known to have exited: its stream closed, no new one opened within the
-    /// reconnect wait, and the last probe did not connect in time.
+    /// Whether the process is known to have exited: its stream and its lifeline closed, no new stream
+    /// opened within the reconnect wait, and the last probe did not connect in time.
     pub(super) fn has_exited(&self, now: Millis) -> bool {
         self.closed.as_ref().is_some_and(|closed| {
-            !closed.probe_connected
+            !self.has_lifeline
+                && !closed.probe_connected
                 && now.since(closed.at) >= closed.wait
                 && now.since(closed.probed_at) >= probe_interval(closed.wait)
         })
@@ -179,6 +197,21 @@ fn probe_interval(reconnect_wait: Millis) -> Millis {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_lifeline_that_closes_in_time_shows_an_exit() {
+        for (closed_at, has_exited) in [(None, false), (Some(5_000), true), (Some(300_000), false)]
+        {
+            let mut node = WatchedNode::new(Millis(0), Incarnation(1));
+            node.on_opened(Millis(0), StreamId(1), Incarnation(1));
+            node.on_lifeline(Millis(0), Incarnation(1), true);
+            node.on_closed(Millis(0), StreamId(1), &Timing::default());
+            if let Some(at) = closed_at {
+                node.on_lifeline(Millis(at), Incarnation(1), false);
+            }
+            assert_eq!(node.has_exited(Millis(300_000)), has_exited, "{closed_at:?}");
+        }
+    }
 
     #[test]
     fn a_longer_reconnect_wait_does_not_revive_a_node() {

@@ -390,8 +390,17 @@ impl Client {
 
     /// Whether the peer has closed its end, even if input is still unread.
     pub fn has_hung_up(&self) -> bool {
+        self.has_event(PollFlags::RDHUP)
+    }
+
+    /// Whether the connection is reset, or closed in both directions.
+    pub fn is_broken(&self) -> bool {
+        self.has_event(PollFlags::HUP)
+    }
+
+    fn has_event(&self, event: PollFlags) -> bool {
         let events = self.with_socket(|socket| {
-            let mut polled = [PollFd::new(&socket, PollFlags::RDHUP)];
+            let mut polled = [PollFd::new(&socket, event)];
             rustix::event::poll(&mut polled, Some(&Timespec::default())).ok()
         });
         events.is_some_and(|count| count > 0)
@@ -400,13 +409,17 @@ impl Client {
     /// The bytes in the socket that the client's machine has not accepted yet. This shrinks while a
     /// slow client reads, long before the socket is reported as writable again.
     pub fn unsent_bytes(&self) -> u64 {
-        let bytes = self.with_socket(|socket| {
+        self.queued_bytes(libc::TIOCOUTQ).unwrap_or(0)
+    }
+
+    /// The length of a socket queue. `request` is `TIOCOUTQ` or, for TCP, `SIOCOUTQNSD`.
+    fn queued_bytes(&self, request: libc::Ioctl) -> Option<u64> {
+        self.with_socket(|socket| {
             let mut bytes: libc::c_int = 0;
-            // SAFETY: the descriptor is open, and `TIOCOUTQ` writes one `int`.
-            let status = unsafe { libc::ioctl(socket.as_raw_fd(), libc::TIOCOUTQ, &raw mut bytes) };
+            // SAFETY: the descriptor is open, and both requests write one `int`.
+            let status = unsafe { libc::ioctl(socket.as_raw_fd(), request, &raw mut bytes) };
             u64::try_from(bytes).ok().filter(|_| status == 0)
-        });
-        bytes.unwrap_or(0)
+        })
     }
 
     fn with_socket<T>(&self, action: impl FnOnce(BorrowedFd<'_>) -> Option<T>) -> Option<T> {
@@ -519,7 +532,8 @@ impl Client {
 
     /// Ends whatever the task of an evicted client waits for. Call periodically until it is gone.
     pub fn wake_evicted(&self) {
-        if self.unsent_bytes() > 0 {
+        // A reply that only awaits a delayed ACK does not mean that the client has stopped reading.
+        if self.queued_bytes(libc::SIOCOUTQNSD as _).unwrap_or_else(|| self.unsent_bytes()) > 0 {
             return self.kill();
         }
         self.with_socket(|socket| shutdown(socket, Shutdown::Read).ok());

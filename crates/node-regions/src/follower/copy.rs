@@ -8,7 +8,7 @@ use anyhow::bail;
 use serde_bytes::ByteBuf;
 use slotward_keyspace::DbIndex;
 use slotward_node::execution::apply::{Applier, ApplyError};
-use slotward_regions::{CopyJob, Record, Scope, encode_empty};
+use slotward_regions::{CopyJob, Record, Region, Scope, encode_empty};
 use slotward_resp::encode_command;
 use slotward_topology::SlotRanges;
 use slotward_types::{ReplOffset, Slot};
@@ -17,7 +17,7 @@ use super::Follower;
 use super::apply::{Commands, OUT_OF_MEMORY, UNITS_PER_YIELD};
 use crate::protocol::{CopyHeader, Request, SourceMaster};
 use crate::spool::Spool;
-use crate::{RETRY_DELAY, TICK, definitions, memory, status};
+use crate::{RETRY_DELAY, TICK, definitions, memory, pairing, status};
 
 /// The time for which a copy that did not fit is not requested again, unless memory is freed.
 const REFUSAL_TTL: Duration = Duration::from_secs(60);
@@ -101,15 +101,15 @@ impl Follower {
             return Ok(());
         }
         anyhow::ensure!(self.has_room(&slots, header.bytes).await, OUT_OF_MEMORY);
+        if slots.intersects(&node.regions.positioned.load()) {
+            self.announce_load(&slots).await?;
+        }
         // The positions are cleared before the data changes, and set only after all of it is
         // logged. A crash or failover in between thus leaves slots without a position, which are
         // copied again and keep the region from switching.
         let clear = || {
-            if self.is_held(&slots) {
-                return None;
-            }
             node.regions.is_loading_copy.store(true, Ordering::SeqCst);
-            Some(Record::Clear(slots.slots().filter(|slot| covers(*slot)).collect()))
+            Record::Clear(slots.slots().filter(|slot| covers(*slot)).collect())
         };
         self.log_record(clear).await?;
         let mut deletions = Vec::new();
@@ -125,29 +125,49 @@ impl Follower {
             self.apply_part(&part, covers).await?;
         }
         self.log_record(|| {
-            Some(Record::Set(
+            Record::Set(
                 header.lineages.clone().into_iter().filter(|(slot, _)| covers(*slot)).collect(),
-            ))
+            )
         })
         .await?;
+        // Until then, a failover could leave the next master with half of the copy.
+        self.master.wait_replicated(node.replication.offset()).await?;
         *node.regions.stats.link_error.lock() = None;
         tracing::info!("Copied {} slots from the primary region", slots.count());
         node.regions.stats.slots_copied.fetch_add(slots.count() as u64, Ordering::Relaxed);
         Ok(())
     }
 
-    /// Whether a forced switch may rely on the data that these slots have now.
+    /// Orders this load against a forced switch, which has checked that these slots are complete.
+    ///
+    /// The switch reads the version of the regions, asks the masters, and commits only on that
+    /// version. If this entry came before the read, the switch sees the load. If it comes before the
+    /// commit, the switch asks again. Otherwise the term has changed, and the load does not start.
+    async fn announce_load(&self, slots: &SlotRanges) -> anyhow::Result<()> {
+        let in_this_term = |own: &Region| (own.term == self.region.term).then(|| own.clone());
+        loop {
+            let is_held = self.is_held(slots);
+            self.node.regions.is_loading_copy.store(!is_held, Ordering::SeqCst);
+            if !is_held && pairing::transition(&self.node, in_this_term).await.unwrap_or(false) {
+                return Ok(());
+            }
+            self.node.regions.is_loading_copy.store(false, Ordering::SeqCst);
+            tokio::time::sleep(if is_held { TICK } else { RETRY_DELAY }).await;
+            self.wait_writable().await?;
+        }
+    }
+
+    /// Whether a forced switch has asked for no load to start. That only spares it a second attempt.
     fn is_held(&self, slots: &SlotRanges) -> bool {
         let hold = *self.node.regions.copy_hold.lock();
         hold.is_some_and(|(term, until)| term == self.region.term && Instant::now() < until)
             && slots.intersects(&self.node.regions.positioned.load())
     }
 
-    /// Logs a record in a barrier action, which excludes the handoff of a slot move. Waits while
-    /// `record` returns `None`.
-    async fn log_record(&self, record: impl Fn() -> Option<Record>) -> anyhow::Result<()> {
+    /// Logs a record in a barrier action, which excludes the handoff of a slot move.
+    async fn log_record(&self, record: impl Fn() -> Record) -> anyhow::Result<()> {
         let try_append = || {
-            let record = self.is_writable().then(&record).flatten();
+            let record = self.is_writable().then(&record);
             record.inspect(|record| self.node.append_record(record)).is_some()
         };
         while !self.node.barrier.run(try_append).await {

@@ -85,9 +85,8 @@ pub enum ClusterChange {
     Failover {
         /// Whether the master need not agree.
         force: bool,
-        /// Whether `TAKEOVER` was given.
-        #[allow(dead_code, reason = "a takeover is a forced failover")]
-        takeover: bool,
+        /// With `force`: whether to go on even if the master cannot be stopped.
+        accepts_split_brain: bool,
     },
 }
 

@@ -14,6 +14,7 @@ use slotward_node_base::services::eviction::Policy;
 use slotward_node_base::services::observe::LogThresholds;
 use slotward_node_base::services::pubsub;
 use slotward_resp::Limits;
+use slotward_topology::ShardSettings;
 use slotward_types::ModuleTypes;
 
 /// A script or transaction may always allocate this much.
@@ -55,13 +56,20 @@ pub struct LiveSettings {
     pub(crate) default_client_limit: Option<DefaultLimit>,
     /// Whether replies wait for the in-sync set, unless the connection overrides this.
     pub waits_in_sync: bool,
+    /// Whether a replica's acknowledgement counts only for what it has fsynced.
+    pub(crate) is_in_sync_durable: bool,
     /// The output buffer limit of normal clients.
     pub(crate) output_limit: BufferLimit,
 }
 
 impl LiveSettings {
-    /// Derives the values from `settings`.
-    pub(crate) fn new(settings: Arc<Settings>, machine: Machine) -> LiveSettings {
+    /// Derives the values from `settings`, and from those that other members of the shard have.
+    pub(crate) fn new(
+        settings: Arc<Settings>,
+        machine: Machine,
+        inherited: ShardSettings,
+    ) -> LiveSettings {
+        let shard = own_shard_settings(&settings).union(inherited);
         let maxmemory = settings.maxmemory.to_bytes(machine.available_memory()).unwrap_or(0);
         let data =
             data_settings(&settings, SizeLimit::for_memory(maxmemory, machine.container_memory));
@@ -94,13 +102,23 @@ impl LiveSettings {
             default_client_limit: client_limit.filter(|_| has_default_client_limit).map(|limit| {
                 DefaultLimit::new(limit.max(client_limit_min), maxmemory, spare_bytes)
             }),
-            waits_in_sync: settings.write_acks == "insync",
+            waits_in_sync: shard.waits_in_sync,
+            is_in_sync_durable: shard.is_durable,
             output_limit: settings.client_output_buffer_limit.normal,
             machine,
             maxmemory,
             eviction_policy: Policy::from_name(settings.maxmemory_policy),
             settings,
         }
+    }
+}
+
+/// This node's values of the settings that apply to its whole shard.
+pub(crate) fn own_shard_settings(settings: &Settings) -> ShardSettings {
+    ShardSettings {
+        waits_in_sync: settings.write_acks == "insync",
+        is_durable: settings.insync_durable,
+        stale_failover: settings.stale_replica_failover,
     }
 }
 

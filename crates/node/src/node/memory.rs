@@ -1,6 +1,5 @@
 //! A node's memory usage, as it counts towards `maxmemory`.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 
 use slotward_node_base::platform::clock;
@@ -244,7 +243,7 @@ impl Node {
         }
         let config = self.config.current.lock();
         let is_resized = old.container_memory != new.container_memory;
-        self.live.store(Arc::new(LiveSettings::new(config.settings().clone(), new)));
+        self.replace_live(&config, new);
         self.on_memory_settings();
         if is_resized {
             self.warn_about_container_limit();

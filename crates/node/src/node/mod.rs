@@ -51,6 +51,7 @@ use slotward_node_base::services::tracking::Tracking;
 use slotward_node_base::services::verify::Verification;
 use slotward_replication::Sequence;
 use slotward_resp::Args;
+use slotward_topology::ShardSettings;
 use slotward_topology::SlotMap;
 use slotward_types::Slot;
 
@@ -79,6 +80,8 @@ pub struct Node {
     pub config: Configuration,
     /// An immutable snapshot of the settings for all other readers.
     pub live: ArcSwap<LiveSettings>,
+    /// The settings that other members of the shard have. Locked while `live` is replaced.
+    inherited_settings: parking_lot::Mutex<ShardSettings>,
 
     /// All commands.
     pub commands: CommandTable,
@@ -212,7 +215,7 @@ impl Node {
         let acl = new_acl(&commands, &config, is_managed)?;
         let run_id = format!("{:016x}{:016x}{:08x}", seed[0], seed[1], seed[2] as u32);
 
-        let live = LiveSettings::new(settings.clone(), Machine::read());
+        let live = LiveSettings::new(settings.clone(), Machine::read(), ShardSettings::default());
         let replication =
             Replication::new(live.retention(), is_managed || settings.cluster_enabled);
 
@@ -220,6 +223,7 @@ impl Node {
             process: Process::new(run_id, params.set_log_level, params.sentinel_files),
             config: Configuration::new(config, params.config_file),
             live: ArcSwap::from_pointee(live),
+            inherited_settings: Default::default(),
             keyspace,
             barrier: Arc::default(),
             workers: Workers::new(params.workers, seed[2].rotate_left(17) ^ seed[3]),
@@ -483,10 +487,35 @@ impl Node {
         }
     }
 
+    fn replace_live(&self, config: &Config, machine: Machine) {
+        let inherited = self.inherited_settings.lock();
+        self.live.store(Arc::new(LiveSettings::new(
+            config.settings().clone(),
+            machine,
+            *inherited,
+        )));
+    }
+
+    /// Applies the settings that other members of the shard have.
+    pub(crate) fn inherit_settings(&self, settings: ShardSettings) {
+        let mut inherited = self.inherited_settings.lock();
+        if std::mem::replace(&mut *inherited, settings) != settings {
+            tracing::info!(
+                write_acks_insync = settings.waits_in_sync,
+                insync_durable = settings.is_durable,
+                stale_replica_failover = settings.stale_failover,
+                "the settings of other members of the shard apply to this node too"
+            );
+            let live = self.live.load();
+            let new = LiveSettings::new(live.settings.clone(), live.machine.clone(), settings);
+            self.live.store(Arc::new(new));
+        }
+    }
+
     /// Publishes the settings after a change.
     pub(crate) fn publish_settings(&self, config: &Config) {
         let machine = self.live.load().machine.clone();
-        self.live.store(Arc::new(LiveSettings::new(config.settings().clone(), machine)));
+        self.replace_live(config, machine);
         self.keyspace.set_access_rule(eviction::access_rule(config.settings()));
         self.on_memory_settings();
         let memory_limit = self.live.load().data.memory_limit;

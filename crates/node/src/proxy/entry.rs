@@ -269,6 +269,9 @@ impl ExecutionContext<'_> {
         if !request.is_pipelined() {
             window.kind = WindowKind::Single;
         }
+        if info.flags.contains(Flags::BLOCKING) {
+            window.pop = slotward_proxy::Pop::of(argv);
+        }
         self.finish_queueing(info.flags.contains(Flags::BLOCKING))
     }
 

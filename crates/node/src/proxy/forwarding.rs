@@ -13,9 +13,9 @@ use slotward_node_base::platform::working_memory::WorkingMemory;
 use slotward_node_base::services::clients::{Client, mark};
 use slotward_node_base::services::proxy::Endpoint;
 use slotward_proxy::{Rejection, Segment, SegmentReplies, Target};
-use slotward_resp::{Protocol, Reply};
+use slotward_resp::{Args, Protocol, Reply};
 use slotward_topology::SlotMap;
-use slotward_types::NodeId;
+use slotward_types::{NodeId, slot_of};
 use smallvec::SmallVec;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep, sleep_until};
@@ -24,7 +24,7 @@ use super::connect::LinkOptions;
 use super::header::{Header, flag};
 use super::pool::{LinkLease, Sharing};
 use super::session::{RemoteWatch, Session, WindowKind};
-use super::{RETRY_DELAY_MAX, RETRY_TIMEOUT, peers};
+use super::{RETRY_DELAY_MAX, RETRY_TIMEOUT, delivery, peers};
 use crate::execution::blocking::{self, UnblockReply};
 use crate::execution::conn::{CloseReason, Conn};
 use crate::execution::worker::Worker;
@@ -122,7 +122,8 @@ pub async fn finish_batch(
 }
 
 /// Like [`blocking::sleep`], for a command that runs at its owner. If the client disconnects, its
-/// socket stays open until the owner has ended the wait. A push after that is not popped for it.
+/// socket stays open until the owner has ended the wait. A push after that is not popped for it,
+/// and what was popped before is put back.
 pub async fn block(
     worker: &Rc<Worker>,
     stream: &mut Stream,
@@ -146,9 +147,18 @@ pub async fn block(
             ended
         },
     );
+    let pop = session.window.pop.filter(|_| conn.client.has_hung_up());
     forwarder.finish(&mut session);
     *conn.session() = Session { has_timed_out: false, ..session };
-    reply.map(UnblockReply::forwarded).map_or(ended, Ok)
+    let Some(reply) = reply else { return ended };
+    let Some(undo) = pop.and_then(|pop| pop.undo(&reply)) else {
+        return Ok(UnblockReply::forwarded(reply));
+    };
+    if delivery::deliver(worker, stream, conn, &reply).await {
+        return Ok(UnblockReply::forwarded(Vec::new()));
+    }
+    forwarder.put_back(conn.session(), undo.as_args()).await;
+    Err(CloseReason::Dropped)
 }
 
 /// Disconnects a client whose collected replies exceed the limits for its output.
@@ -245,6 +255,29 @@ impl<'w> Forwarder<'w> {
             }
         }
         Some(reply.into_buffer())
+    }
+
+    /// Runs the command that undoes a pop. A consumer may not be allowed to push, but the node is.
+    async fn put_back(mut self, session: &mut Session, undo: Args<'_>) {
+        self.block = None;
+        let mut reply = self.run_one(session, undo).await;
+        if reply.starts_with(b"-NOPERM") {
+            let masteruser = self.worker.node.live.load().settings.masteruser.clone();
+            let user = if masteruser.is_empty() { &b"default"[..] } else { &masteruser[..] };
+            self.options = Rc::new(LinkOptions { user: user.into(), ..*self.options });
+            reply = self.run_one(session, undo).await;
+        }
+        if let Some(error) = reply.strip_prefix(b"-") {
+            let error = String::from_utf8_lossy(error.trim_ascii_end());
+            tracing::warn!(client = self.client.id, %error, "cannot put back what was popped for a closed connection");
+        }
+    }
+
+    async fn run_one(&mut self, session: &mut Session, argv: Args<'_>) -> Vec<u8> {
+        session.window.pipeline.push(Target::Slot(slot_of(&argv[1])), argv, true);
+        let reply = self.run_blocking(session).await;
+        self.finish(session);
+        reply.unwrap_or_default()
     }
 
     async fn run_round(&mut self, session: &mut Session) {

@@ -5,6 +5,7 @@
 //! commands in its [`session`], and [`forwarding`] sends them over a [`link`] to the [`owner`].
 
 mod connect;
+mod delivery;
 mod entry;
 pub mod forwarding;
 pub mod header;

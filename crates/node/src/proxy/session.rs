@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use slotward_node_base::services::proxy::Endpoint;
-use slotward_proxy::Pipeline;
+use slotward_proxy::{Pipeline, Pop};
 use slotward_script::Script;
 use slotward_types::Slot;
 
@@ -31,6 +31,8 @@ pub(super) struct Window {
     pub(super) needs_own_link: bool,
     /// The cached scripts that the commands refer to.
     pub(super) scripts: Vec<Arc<Script>>,
+    /// Set if the command is a blocking pop.
+    pub(super) pop: Option<Pop>,
 }
 
 /// Except for `Pipelined`, a window has one command.

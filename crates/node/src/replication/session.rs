@@ -770,7 +770,7 @@ impl Session {
         let Some(member) = self.replica.peer.member else { return Ok(()) };
         let epoch = member.epoch;
         let from = slotward_topology::Member { node: member.node, incarnation: member.incarnation };
-        let needs_fsync = self.node.live.load().settings.insync_durable;
+        let needs_fsync = self.node.live.load().is_in_sync_durable;
         // If only fsynced bytes count, a replica without an AOF confirms nothing.
         let effective_offset = if needs_fsync { durable.unwrap_or(ReplOffset(0)) } else { offset };
         let end = self.node.replication.offset();

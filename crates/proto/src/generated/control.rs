@@ -151,6 +151,9 @@ pub struct FailoverRequest {
     /// With FAILOVER_MODE_FORCE: `to` may be outside the in-sync set.
     #[prost(bool, tag = "5")]
     pub takeover: bool,
+    /// With `takeover`: even if the old master cannot be stopped.
+    #[prost(bool, tag = "6")]
+    pub accepts_split_brain: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SentinelMessage {
@@ -417,6 +420,24 @@ pub struct Node {
     pub tls_port: u32,
     #[prost(message, optional, tag = "11")]
     pub for_clients: ::core::option::Option<ForClients>,
+    /// Absent until the node has a setting that differs from the default.
+    #[prost(message, optional, tag = "12")]
+    pub safety: ::core::option::Option<SafetyReport>,
+}
+/// A node's values of the settings that apply to its whole shard.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SafetyReport {
+    #[prost(uint64, tag = "1")]
+    pub version: u64,
+    #[prost(bool, tag = "2")]
+    pub waits_in_sync: bool,
+    #[prost(bool, tag = "3")]
+    pub is_durable: bool,
+    #[prost(bool, tag = "4")]
+    pub stale_failover: bool,
+    /// The node serves only under a lease from the sentinels.
+    #[prost(bool, tag = "5")]
+    pub needs_sentinels: bool,
 }
 /// Addresses announced to clients in addition to, or instead of, the node's host and ports.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -544,7 +565,7 @@ pub mod propose_reply {
 pub struct Entry {
     #[prost(
         oneof = "entry::Entry",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 21, 30, 31, 32, 33"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 21, 30, 31, 32, 33, 34"
     )]
     pub entry: ::core::option::Option<entry::Entry>,
 }
@@ -600,7 +621,16 @@ pub mod entry {
         PatchCommon(super::PatchCommon),
         #[prost(message, tag = "33")]
         SetOpenSlot(super::SetOpenSlot),
+        #[prost(message, tag = "34")]
+        ReportSafety(super::ReportSafety),
     }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReportSafety {
+    #[prost(message, optional, tag = "1")]
+    pub by: ::core::option::Option<Member>,
+    #[prost(message, optional, tag = "2")]
+    pub report: ::core::option::Option<SafetyReport>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PatchCommon {
@@ -739,6 +769,9 @@ pub struct Promote {
     /// Absent if the master is unchanged or there is no history.
     #[prost(message, optional, tag = "5")]
     pub cut: ::core::option::Option<Cut>,
+    /// With BASIS_FENCED_BY_MEMBER.
+    #[prost(uint64, tag = "6")]
+    pub in_sync_version: u64,
 }
 /// Sent by a deposed master that has not restarted since it was master.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1145,6 +1178,8 @@ pub enum Basis {
     AllRestarted = 5,
     NeverServed = 6,
     Forced = 7,
+    FencedByMember = 8,
+    FencedBySentinels = 9,
 }
 impl Basis {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -1161,6 +1196,8 @@ impl Basis {
             Self::AllRestarted => "BASIS_ALL_RESTARTED",
             Self::NeverServed => "BASIS_NEVER_SERVED",
             Self::Forced => "BASIS_FORCED",
+            Self::FencedByMember => "BASIS_FENCED_BY_MEMBER",
+            Self::FencedBySentinels => "BASIS_FENCED_BY_SENTINELS",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -1174,6 +1211,8 @@ impl Basis {
             "BASIS_ALL_RESTARTED" => Some(Self::AllRestarted),
             "BASIS_NEVER_SERVED" => Some(Self::NeverServed),
             "BASIS_FORCED" => Some(Self::Forced),
+            "BASIS_FENCED_BY_MEMBER" => Some(Self::FencedByMember),
+            "BASIS_FENCED_BY_SENTINELS" => Some(Self::FencedBySentinels),
             _ => None,
         }
     }
@@ -1295,6 +1334,33 @@ pub mod control_client {
             req.extensions_mut()
                 .insert(GrpcMethod::new("slotward.control.v1.Control", "Attach"));
             self.inner.streaming(req, path, codec).await
+        }
+        /// An idle call on a connection of its own, which shows that the node's process exists. A firewall that rejects
+        /// packets closes the stream, but not this. The node opens a new one from time to time, and the sentinel then ends the
+        /// old one. No message follows the first.
+        pub async fn lifeline(
+            &mut self,
+            request: impl tonic::IntoRequest<super::Member>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::Welcome>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/slotward.control.v1.Control/Lifeline",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("slotward.control.v1.Control", "Lifeline"));
+            self.inner.server_streaming(req, path, codec).await
         }
         /// Proposes a log entry. Any sentinel accepts it and forwards it to the leader. UNAVAILABLE means that there was no
         /// leader and the proposal had no effect.
@@ -1463,6 +1529,19 @@ pub mod control_server {
             &self,
             request: tonic::Request<tonic::Streaming<super::NodeMessage>>,
         ) -> std::result::Result<tonic::Response<Self::AttachStream>, tonic::Status>;
+        /// Server streaming response type for the Lifeline method.
+        type LifelineStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::Welcome, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        /// An idle call on a connection of its own, which shows that the node's process exists. A firewall that rejects
+        /// packets closes the stream, but not this. The node opens a new one from time to time, and the sentinel then ends the
+        /// old one. No message follows the first.
+        async fn lifeline(
+            &self,
+            request: tonic::Request<super::Member>,
+        ) -> std::result::Result<tonic::Response<Self::LifelineStream>, tonic::Status>;
         /// Proposes a log entry. Any sentinel accepts it and forwards it to the leader. UNAVAILABLE means that there was no
         /// leader and the proposal had no effect.
         async fn propose(
@@ -1614,6 +1693,50 @@ pub mod control_server {
                                 max_encoding_message_size,
                             );
                         let res = grpc.streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/slotward.control.v1.Control/Lifeline" => {
+                    #[allow(non_camel_case_types)]
+                    struct LifelineSvc<T: Control>(pub Arc<T>);
+                    impl<T: Control> tonic::server::ServerStreamingService<super::Member>
+                    for LifelineSvc<T> {
+                        type Response = super::Welcome;
+                        type ResponseStream = T::LifelineStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::Member>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Control>::lifeline(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = LifelineSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.server_streaming(method, req).await;
                         Ok(res)
                     };
                     Box::pin(fut)

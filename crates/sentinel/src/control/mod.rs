@@ -11,6 +11,7 @@ mod clock;
 mod departed;
 mod directory;
 mod handover;
+mod lifelines;
 mod master_offsets;
 mod outdated;
 mod peers;
@@ -25,13 +26,14 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use slotward_failover::{
-    ClusterEvent, Entry, EventKind, FailoverRequest, NodeStatus, ProposalId, SentinelConfig,
-    SentinelEffect, SentinelEvent, SentinelId, SentinelMachine, StreamId, ToNode, ToSentinel,
+    ClusterEvent, Entry, EventKind, FailoverRequest, Fencing, NodeStatus, ProposalId,
+    SentinelConfig, SentinelEffect, SentinelEvent, SentinelId, SentinelMachine, StreamId, ToNode,
+    ToSentinel,
 };
-use slotward_proto::control::SentinelMessage;
+use slotward_proto::control::{SentinelMessage, Welcome};
 use slotward_proto::{FromSentinel, InvalidMessage};
 use slotward_tasks::{Timer, tick_after};
-use slotward_topology::{Features, Health, Timing, Topology};
+use slotward_topology::{Features, Health, ShardId, Timing, Topology};
 use slotward_types::{Incarnation, Millis, NodeId};
 use tokio::sync::{broadcast, mpsc, oneshot};
 use tokio::task::JoinSet;
@@ -77,6 +79,8 @@ pub(crate) struct SentinelView {
     pub(crate) topology: Arc<Topology>,
     /// The observed status of each node.
     pub(crate) nodes: BTreeMap<NodeId, NodeStatus>,
+    /// For each shard, whether its master could be stopped for a forced promotion.
+    pub(crate) fencing: BTreeMap<ShardId, Fencing>,
     /// Node health, for `CLUSTER` replies.
     pub(crate) health: Health,
     /// The Raft group's status.
@@ -119,6 +123,8 @@ enum Message {
         /// Receives whether the stream was accepted.
         accepted: oneshot::Sender<bool>,
     },
+    LifelineOpened(StreamId, slotward_topology::Member, lifelines::Call),
+    LifelineClosed(StreamId, slotward_topology::Member),
     SentinelView(oneshot::Sender<SentinelView>),
     RemoveUnreachable,
     SetRetired(bool),
@@ -268,6 +274,7 @@ struct Task {
     machine: SentinelMachine,
     /// The open stream of each node.
     streams: BTreeMap<NodeId, Stream>,
+    lifelines: lifelines::Lifelines,
     deltas: DeltaCache,
     handovers: handover::DeferredHandovers,
     effects: Vec<SentinelEffect>,
@@ -337,6 +344,7 @@ pub(crate) async fn run(
     let mut task = Task {
         machine: SentinelMachine::new(now, config),
         streams: BTreeMap::new(),
+        lifelines: lifelines::Lifelines::default(),
         deltas: DeltaCache::default(),
         handovers: handover::DeferredHandovers::default(),
         effects: Vec::new(),
@@ -435,6 +443,10 @@ impl Task {
                     self.step(SentinelEvent::StreamOpened(stream, node));
                 }
             }
+            Message::LifelineOpened(id, of, call) => self.on_lifeline(id, of, call),
+            Message::LifelineClosed(id, of) => {
+                self.lifelines.on_closed(id, of).into_iter().for_each(|event| self.step(event));
+            }
             Message::RemoveUnreachable => self.remove_unreachable(),
             Message::SetRetired(is_retired) => self.context.group.set_retired(is_retired),
             Message::Timing(timing) => self.context.timing = Some(timing),
@@ -457,6 +469,17 @@ impl Task {
                 // The caller may be gone.
                 let _ = reply.send(self.view());
             }
+        }
+    }
+
+    /// Accepts a lifeline only beside a stream, so that a clone cannot replace the original's.
+    fn on_lifeline(&mut self, id: StreamId, of: slotward_topology::Member, call: lifelines::Call) {
+        if self.streams.get(&of.node).is_some_and(|stream| stream.incarnation == of.incarnation) {
+            let welcome = Welcome { sentinel: self.context.group.raft_id() };
+            // The node may have disconnected, which is reported next.
+            let _ = call.try_send(Ok(welcome));
+            let event = self.lifelines.on_opened(id, of, call);
+            self.step(event);
         }
     }
 
@@ -626,6 +649,7 @@ impl Task {
         let now = clock::now();
         let topology = Arc::clone(self.machine.topology());
         let status = |&node: &NodeId| Some((node, self.machine.status(now, node)?));
+        let fencing = |(&id, shard)| (id, self.machine.fencing(now, shard));
         let group = self.context.group.status();
         let liveness = |&id: &RaftId| (id, self.context.peers.liveness_of(id));
         let mut view = SentinelView {
@@ -635,6 +659,7 @@ impl Task {
             stale_hosts: self.context.group.addresses().stale_hosts(),
             greeted_by: self.context.group.greeted_by().clone(),
             nodes: topology.nodes.keys().filter_map(status).collect(),
+            fencing: topology.shards.iter().map(fencing).collect(),
             health: self.machine.health(),
             group,
             features: self.features,

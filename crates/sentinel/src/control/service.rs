@@ -10,7 +10,7 @@ use slotward_proto::control::propose_reply::Outcome;
 use slotward_proto::control::{
     GetHistoryReply, GetHistoryRequest, GetStatusReply, GetStatusRequest, GetTopologyReply,
     GetTopologyRequest, NodeMessage, PeerEnvelope, ProposeReply, ProposeRequest, RebuildReply,
-    RebuildRequest, SentinelMessage, TellReply,
+    RebuildRequest, SentinelMessage, TellReply, Welcome,
 };
 use slotward_proto::{FromNode, FromSentinel};
 use slotward_topology::Topology;
@@ -129,6 +129,31 @@ impl Service for ControlService {
             message
         });
         Ok(Response::new(Box::pin(outgoing)))
+    }
+
+    type LifelineStream = BoxStream<Welcome>;
+
+    async fn lifeline(
+        &self,
+        request: Request<slotward_proto::control::Member>,
+    ) -> Result<Response<Self::LifelineStream>, Status> {
+        let of = request.into_inner().try_into().map_err(invalid_message)?;
+        let id = StreamId(self.next_stream_id.fetch_add(1, Ordering::Relaxed));
+        let (call, replies) = mpsc::channel(1);
+        let (is_alive, ended) = oneshot::channel::<()>();
+        let inbox = self.control.inbox.clone();
+        // One task sends both, so they arrive in order. They fail only when the sentinel stops.
+        slotward_tasks::spawn(async move {
+            let _ = inbox.send(Message::LifelineOpened(id, of, call)).await;
+            let _ = ended.await;
+            let _ = inbox.send(Message::LifelineClosed(id, of)).await;
+        });
+        // The server drops the replies when the connection closes.
+        let replies = ReceiverStream::new(replies).map(move |reply| {
+            let _held = &is_alive;
+            reply
+        });
+        Ok(Response::new(Box::pin(replies)))
     }
 
     async fn propose(

@@ -108,6 +108,7 @@ mod tests {
             };
             let silence = |id: &u64| (*id, (VOTER_TIMEOUT, true));
             let view = SentinelView {
+                fencing: Default::default(),
                 topology: std::sync::Arc::default(),
                 nodes: BTreeMap::new(),
                 health: slotward_topology::Health::default(),

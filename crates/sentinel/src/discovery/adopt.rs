@@ -18,6 +18,9 @@ use crate::raft::{GroupId, Member};
 
 /// Interval between invitations to the same node, which may have been reset.
 const INVITE_INTERVAL: Duration = Duration::from_secs(5);
+/// The same for a node without a stream. If it has lost its directory, it is a master until it is
+/// invited.
+const REINVITE_INTERVAL: Duration = Duration::from_millis(200);
 const REPLICA_SCAN_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum depth of chained replication followed to find the master.
 const CHAIN_MAX: usize = 4;
@@ -55,7 +58,9 @@ impl Discovery {
         }
         let is_due = |address: &Address| {
             let before = invitations.sent.get(address);
-            before.is_none_or(|(list, at)| *list != sentinels || at.elapsed() > INVITE_INTERVAL)
+            let is_absent = is_absent(monitor, view, address);
+            let interval = if is_absent { REINVITE_INTERVAL } else { INVITE_INTERVAL };
+            before.is_none_or(|(list, at)| *list != sentinels || at.elapsed() > interval)
         };
         // Concurrently, so that an unresponsive node does not delay the others.
         let mut tasks = JoinSet::new();
@@ -113,6 +118,18 @@ impl Discovery {
             _ => Ok(()),
         }
     }
+}
+
+/// Whether nodes are registered at this address, and none of them is connected.
+fn is_absent(monitor: &Monitor, view: &SentinelView, (host, port): &Address) -> bool {
+    let nodes = view.topology.nodes.values();
+    let mut here = nodes
+        .filter(|node| node.host == *host && node.port_for(monitor.tls.is_some()) == *port)
+        .peekable();
+    here.peek().is_some()
+        && here.all(|node| {
+            view.nodes.get(&node.id).is_none_or(|status| status.sdown || !status.connected)
+        })
 }
 
 /// Returns the group members' addresses in the format that nodes parse.

@@ -2,7 +2,8 @@
 //!
 //! ```text
 //! postcard(Topology)  [ 1  postcard(Unmanaged)  [ 2  postcard(indexes) ]  [ 4  postcard(features used, open slots) ]
-//!                       [ 5  postcard(authentication keys) ]  [ 6  postcard(regions) ]  [ 3  the cluster's history ] ]
+//!                       [ 5  postcard(authentication keys) ]  [ 6  postcard(regions) ]
+//!                       [ 7  postcard(the nodes' safety reports) ]  [ 3  the cluster's history ] ]
 //! ```
 //!
 //! Sections in brackets were added later. Older readers skip them, and a missing section reads as
@@ -11,7 +12,8 @@
 
 use std::io;
 
-use slotward_topology::{Features, Topology};
+use slotward_topology::{Features, SafetyReport, Topology};
+use slotward_types::NodeId;
 
 use super::history::ClusterHistory;
 
@@ -23,6 +25,7 @@ const TAG_INDEXES: u8 = 2;
 const TAG_FEATURES: u8 = 4;
 const TAG_AUTH_KEYS: u8 = 5;
 const TAG_REGIONS: u8 = 6;
+const TAG_SAFETY: u8 = 7;
 /// Tag of the history section, which comes last.
 const TAG_HISTORY: u8 = 3;
 
@@ -48,6 +51,11 @@ pub(super) fn encode(topology: &Topology, history: &ClusterHistory) -> io::Resul
         bytes.extend(
             postcard::to_stdvec(&(TAG_REGIONS, &topology.regions)).map_err(io::Error::other)?,
         );
+    }
+    let reporters = topology.nodes.values().filter(|node| node.safety.version > 0);
+    let reports: Vec<_> = reporters.map(|node| (node.id, node.safety)).collect();
+    if !reports.is_empty() {
+        bytes.extend(postcard::to_stdvec(&(TAG_SAFETY, reports)).map_err(io::Error::other)?);
     }
     bytes.push(TAG_HISTORY);
     bytes.extend(history.encode()?);
@@ -84,6 +92,13 @@ pub(super) fn decode(bytes: &[u8]) -> io::Result<(Topology, Option<ClusterHistor
     }
     if let [TAG_REGIONS, section @ ..] = rest {
         (topology.regions, rest) = postcard::take_from_bytes(section).map_err(invalid)?;
+    }
+    if let [TAG_SAFETY, section @ ..] = rest {
+        let reports: Vec<(NodeId, SafetyReport)>;
+        (reports, rest) = postcard::take_from_bytes(section).map_err(invalid)?;
+        for (id, report) in reports {
+            topology.nodes.entry(id).and_modify(|node| node.safety = report);
+        }
     }
     match rest {
         [] => Ok((topology, None)),
@@ -125,6 +140,34 @@ mod tests {
         let longer = encode(&with_indexes, &history).unwrap();
         assert!(longer.starts_with(&no_history), "a version that knows no indexes reads the rest");
         assert_eq!(decode(&longer).unwrap(), (with_indexes, Some(history)));
+    }
+
+    #[test]
+    fn the_settings_of_nodes_are_stored() {
+        let mut topology = Topology::default();
+        let by = slotward_topology::Member {
+            node: NodeId::from_bytes([1; 20]),
+            incarnation: Default::default(),
+        };
+        let registration = slotward_failover::Registration {
+            member: by,
+            host: "a".to_owned(),
+            port: 1,
+            cport: 2,
+            tls_port: 0,
+            kind: slotward_topology::NodeKind::Cluster,
+            zone: String::new(),
+            priority: 1,
+            for_clients: Default::default(),
+        };
+        let report = SafetyReport { version: 1, needs_sentinels: true, ..SafetyReport::default() };
+        for (index, entry) in
+            (1..).zip([Entry::Register(registration), Entry::ReportSafety { by, report }])
+        {
+            slotward_failover::apply(&mut topology, index, &entry).unwrap();
+        }
+        let bytes = encode(&topology, &ClusterHistory::default()).unwrap();
+        assert_eq!(decode(&bytes).unwrap().0.nodes[&by.node].safety, report);
     }
 
     #[test]

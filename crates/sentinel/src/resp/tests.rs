@@ -47,6 +47,7 @@ fn node(byte: u8, port: u16) -> Node {
         priority: 100,
         for_clients: ClientEndpoints::default(),
         config_epoch: Epoch(0),
+        safety: Default::default(),
     }
 }
 
@@ -113,6 +114,7 @@ fn view() -> SentinelView {
         grpc: format!("10.0.0.9:3637{n}"),
     };
     SentinelView {
+        fencing: Default::default(),
         topology: Arc::new(topology),
         nodes: BTreeMap::from([
             (id(1), status(1, NodeRole::Master, 500)),

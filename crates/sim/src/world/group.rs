@@ -159,7 +159,7 @@ impl World {
     }
 
     fn on_promoted(&mut self, shard: ShardId, basis: PromotionBasis) {
-        if matches!(basis, PromotionBasis::AllRestarted | PromotionBasis::Forced) {
+        if basis == PromotionBasis::AllRestarted || basis.is_forced() {
             // No node that acknowledged writes is left.
             let name = &self.topology().shards[&shard].name;
             let shard_index = (0..self.plan.shards.len()).find(|&s| World::group_name(s) == *name);

@@ -61,6 +61,9 @@ pub struct Plan {
     pub drift_percent: u64,
     /// The replication link's idle timeout, in microseconds.
     pub repl_timeout_us: u64,
+    /// Whether nodes open lifelines. Those of older versions do not, which only forced promotions
+    /// rely on.
+    pub has_lifelines: bool,
 }
 
 impl Plan {
@@ -74,6 +77,7 @@ impl Plan {
             timing: Timing::default(),
             drift_percent: 8,
             repl_timeout_us: 6_000 * MS,
+            has_lifelines: false,
         }
     }
 }
@@ -195,6 +199,8 @@ pub struct World {
     pub(crate) now: u64,
     pub(crate) random: Random,
     pub(crate) faults: Faults,
+    /// The nodes that have `stale-replica-failover`.
+    pub(crate) stale_failover: BTreeSet<Proc>,
     plan: Plan,
     queue: BinaryHeap<Reverse<(u64, u64, usize)>>,
     scheduled: Vec<Option<Scheduled>>,
@@ -248,6 +254,7 @@ impl World {
             now: 0,
             random,
             faults: Faults::none(),
+            stale_failover: BTreeSet::new(),
             queue: BinaryHeap::new(),
             scheduled: Vec::new(),
             free_indexes: Vec::new(),

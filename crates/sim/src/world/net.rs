@@ -161,6 +161,16 @@ impl World {
     fn on_stream_closed(&mut self, proc: Proc, other: Proc, conn: ConnId) {
         if self.is_sentinel(proc) {
             self.step_sentinel(proc, SentinelEvent::StreamClosed(StreamId(conn.0)));
+            // The kernel closes the lifeline along with the stream.
+            if self.plan.has_lifelines
+                && !self.is_alive(other)
+                && !self.net.powered_off.contains(&other)
+            {
+                self.step_sentinel(
+                    proc,
+                    SentinelEvent::Lifeline { of: self.member(other), is_open: false },
+                );
+            }
         } else {
             self.step_node(proc, NodeEvent::SentinelDown(SentinelId(other as u64)));
         }
@@ -209,6 +219,12 @@ impl World {
         self.procs[node].last_received.insert(sentinel, self.now);
         let opened = SentinelEvent::StreamOpened(StreamId(conn.0), self.member(node));
         self.step_sentinel(sentinel, opened);
+        if self.plan.has_lifelines {
+            self.step_sentinel(
+                sentinel,
+                SentinelEvent::Lifeline { of: self.member(node), is_open: true },
+            );
+        }
         self.step_node(node, NodeEvent::SentinelUp(SentinelId(sentinel as u64)));
     }
 }

@@ -57,7 +57,10 @@ impl World {
             offset: resume.next,
             last_write_offset: resume.next,
             in_sync: !self.plan.seed.is_multiple_of(4),
-            stale_failover: false,
+            settings: slotward_topology::ShardSettings {
+                stale_failover: self.stale_failover.contains(&proc),
+                ..Default::default()
+            },
             rollback_files: 0,
             indexing: false,
             disk: self.disk_status(proc),

@@ -82,7 +82,7 @@ impl NodeMachine {
             lease: self.timing.lease,
             serving: self.announced_lease.is_some(),
             features: Features::ALL,
-            stale_failover: data.stale_failover,
+            stale_failover: data.settings.stale_failover,
             rollback_files: data.rollback_files,
             indexing: data.indexing,
             disk: data.disk,

@@ -65,7 +65,11 @@ mod tests {
         offset: ReplOffset(9),
         last_write_offset: ReplOffset(9),
         in_sync: false,
-        stale_failover: false,
+        settings: slotward_topology::ShardSettings {
+            waits_in_sync: false,
+            is_durable: false,
+            stale_failover: false,
+        },
         rollback_files: 0,
         indexing: false,
         disk: DiskStatus::Healthy,

@@ -197,7 +197,7 @@ pub struct RegionState {
     pub busy_until: Mutex<Option<Instant>>,
     /// A term, and the time until which no copy is loaded in it, because of a forced switch.
     pub copy_hold: Mutex<Option<(u64, Instant)>>,
-    /// Whether slots have been emptied for a copy that is still being loaded.
+    /// Whether a copy is being loaded: from its announcement until the in-sync set has all of it.
     pub is_loading_copy: AtomicBool,
     /// Statistics.
     pub stats: RegionStats,

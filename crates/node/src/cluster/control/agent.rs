@@ -33,11 +33,13 @@ use super::orphans::Orphans;
 use super::proposals::{can_commit, propose_with_retry};
 use super::state_file::StateFile;
 use super::streams::{self, Proposal, Sentinel, Stream};
+use super::takeover::Deposed;
 use super::{
     ClusterChange, ClusterChangeError, NO_REQUESTER, SentinelGroup, changes, release, replacement,
     topology_file,
 };
 use crate::node::Node;
+use crate::node::live::own_shard_settings;
 use crate::persistence::disk_monitor;
 
 /// The tick interval while the state machine is not idle. Well below the heartbeat interval and the
@@ -510,14 +512,13 @@ impl Agent {
         let (repl_id, offset) = self.node.replication.id_and_offset();
         let in_sync = self.node.in_sync.is_used(&self.node);
         let last_write_offset = self.node.replication.last_write_offset();
-        let stale_failover = self.node.live.load().settings.stale_replica_failover;
         let rollback_files = self.node.persistence.rollbacks.count();
         let data = DataPlane {
             repl_id,
             offset,
             last_write_offset,
             in_sync,
-            stale_failover,
+            settings: own_shard_settings(&self.node.live.load().settings),
             rollback_files,
             indexing: self.node.is_indexing(),
             disk: self.node.persistence.disk.status(),
@@ -643,6 +644,7 @@ impl Agent {
                 self.order(Order::ApplySharedState(kind, topology.shared_state(kind).clone()));
             }
         }
+        self.node.inherit_settings(topology.inherited_settings(self.myself.member.node));
         self.update_log_context(&topology);
         let previous = self.accepted_topology.send_replace(Arc::clone(&topology));
         self.keep_for_rollback(previous);
@@ -756,6 +758,33 @@ impl Agent {
         slotward_tasks::spawn_local(async move { then(can_commit(sentinels).await) });
     }
 
+    /// Requests a failover to this node, unless it is known to fail.
+    fn request_failover(
+        &self,
+        mode: FailoverMode,
+        reply_tx: oneshot::Sender<Result<String, ClusterChangeError>>,
+    ) {
+        let topology = self.machine.topology().filter(|_| mode == FailoverMode::Takeover);
+        let deposed = topology.and_then(|topology| Deposed::by(self.machine.member(), topology));
+        let sentinels = self.sentinels_connected_first();
+        let inbox = self.inbox_tx.clone();
+        self.check_quorum(move |has_quorum| {
+            if !has_quorum {
+                return drop(reply_tx.send(Err(NO_MAJORITY.into())));
+            }
+            slotward_tasks::spawn_local(async move {
+                let mode = match deposed {
+                    Some(deposed) => deposed.check(&sentinels).await,
+                    None => Ok(mode),
+                };
+                if let Ok(mode) = mode {
+                    drop(inbox.send(Input::Event(NodeEvent::FailoverRequested(mode))));
+                }
+                drop(reply_tx.send(mode.map(|_| "OK".to_owned()).map_err(Into::into)));
+            });
+        });
+    }
+
     fn probe(&self, epoch: Epoch, host: String, port: u16) {
         let inbox = self.inbox_tx.clone();
         slotward_tasks::spawn_local(async move {
@@ -782,16 +811,7 @@ impl Agent {
         };
         match changes::plan(&view, change) {
             Err(refusal) => drop(reply_tx.send(Err(refusal.into()))),
-            Ok(changes::Plan::Failover(failover_mode)) => {
-                let inbox = self.inbox_tx.clone();
-                self.check_quorum(move |has_quorum| {
-                    if !has_quorum {
-                        return drop(reply_tx.send(Err(NO_MAJORITY.into())));
-                    }
-                    drop(inbox.send(Input::Event(NodeEvent::FailoverRequested(failover_mode))));
-                    drop(reply_tx.send(Ok("OK".to_owned())));
-                });
-            }
+            Ok(changes::Plan::Failover(mode)) => self.request_failover(mode, reply_tx),
             Ok(changes::Plan::Done(reply)) => drop(reply_tx.send(Ok(reply))),
             Ok(changes::Plan::Propose { entry, reply, then_flush }) => {
                 let sentinels = self.sentinels_connected_first();
@@ -810,11 +830,6 @@ impl Agent {
             }
         }
     }
-}
-
-/// The failover mode for a client's request.
-pub(super) fn failover_mode(force: bool) -> FailoverMode {
-    if force { FailoverMode::Takeover } else { FailoverMode::HandOver }
 }
 
 /// Logs a refused registration once, and keeps its cause for the readiness check. The node retries,

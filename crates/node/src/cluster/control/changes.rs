@@ -8,7 +8,7 @@ use slotward_keyspace::{DbIndex, DbSet};
 use slotward_topology::{Features, Liveness, Member, OpenSlot, Shard, SlotRanges, Topology};
 use slotward_types::{Epoch, NodeId, Slot};
 
-use super::{ClusterChange, agent};
+use super::ClusterChange;
 use crate::node::Node;
 use crate::persistence::saves;
 
@@ -83,7 +83,9 @@ pub(super) fn plan(ctx: &ChangeContext<'_>, change: ClusterChange) -> Result<Pla
         ClusterChange::SetCommon { kind, version, payload } => {
             propose(Entry::SetCommon { kind, version, payload })
         }
-        ClusterChange::Failover { force, takeover: _ } => failover(ctx, force),
+        ClusterChange::Failover { force, accepts_split_brain } => {
+            failover(ctx, force, accepts_split_brain)
+        }
     }
 }
 
@@ -233,7 +235,11 @@ fn bump_epoch(ctx: &ChangeContext<'_>) -> Result<Plan, String> {
     Ok(Plan::Propose { entry, reply, then_flush: false })
 }
 
-fn failover(ctx: &ChangeContext<'_>, force: bool) -> Result<Plan, String> {
+fn failover(
+    ctx: &ChangeContext<'_>,
+    force: bool,
+    accepts_split_brain: bool,
+) -> Result<Plan, String> {
     let shard = ctx.topology.and_then(|topology| topology.shard_of(ctx.me.node));
     let is_halted =
         ctx.role == NodeRole::Halted && shard.is_some_and(|shard| shard.master != ctx.me);
@@ -260,7 +266,11 @@ fn failover(ctx: &ChangeContext<'_>, force: bool) -> Result<Plan, String> {
     {
         return Err("TRYAGAIN DNS does not return this node's address yet".to_owned());
     }
-    Ok(Plan::Failover(agent::failover_mode(force)))
+    Ok(Plan::Failover(match (force, accepts_split_brain) {
+        (false, _) => FailoverMode::HandOver,
+        (true, false) => FailoverMode::Takeover,
+        (true, true) => FailoverMode::UnfencedTakeover,
+    }))
 }
 
 /// Flushes the data of a node that has left its shard.

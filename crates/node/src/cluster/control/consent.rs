@@ -5,7 +5,7 @@
 //!
 //! **Invariant:** a node is not taken over if it replicates a master outside the group (so it is
 //! never promoted in that master's place), or if it has its own data while the group has a master.
-//! The exception is a member that has just restarted without its data directory.
+//! The exception is a member that has restarted without its data directory.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,8 +22,6 @@ use crate::node::Node;
 
 /// Timeout for querying all sentinels in parallel. The requester waits for two seconds.
 const QUERY_TIMEOUT: Duration = Duration::from_millis(900);
-/// The uptime after which a server at a member's address is assumed to have another purpose.
-const REPLACEMENT_UPTIME_SECONDS_MAX: u64 = 60;
 
 /// Checks with the sentinels that this node may join. Returns whether the group is new to the
 /// topology.
@@ -56,8 +54,8 @@ pub(super) async fn check_join(
     }
 }
 
-/// Whether the node has just started without data, at the address of a replica or former master.
-/// Any keys then come from clients that mistook it for the master. The full sync saves them to a
+/// Whether the node has the address of a member. Any keys then come from clients that mistook it
+/// for the master, and would do so for as long as it refused. The full sync saves them to a
 /// rollback file.
 fn replaces_wiped_member(node: &Node, sentinel_group: &SentinelGroup, topology: &Topology) -> bool {
     let settings = &node.live.load().settings;
@@ -67,11 +65,7 @@ fn replaces_wiped_member(node: &Node, sentinel_group: &SentinelGroup, topology: 
     let has_my_address = |id: &NodeId| {
         topology.nodes.get(id).is_some_and(|member| member.host == host && member.port == port)
     };
-    node.persistence.loading.current().bytes_total == 0
-        && node.uptime_seconds() < REPLACEMENT_UPTIME_SECONDS_MAX
-        && !release_marker::has_release_marker(settings)
-        && shard.members.iter().any(has_my_address)
-        && !has_my_address(&shard.master.node)
+    !release_marker::has_release_marker(settings) && shard.members.iter().any(has_my_address)
 }
 
 /// Fetches the sentinels' newest topology. A majority must reply, because a managed node serves

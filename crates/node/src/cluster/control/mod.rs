@@ -16,6 +16,7 @@ mod directory;
 mod emptied;
 mod encrypted;
 mod join;
+mod lifeline;
 mod local;
 mod orders;
 mod orphans;
@@ -26,6 +27,7 @@ mod replacement;
 mod sentinel_group;
 mod state_file;
 mod streams;
+mod takeover;
 #[cfg(test)]
 mod tests;
 mod topology_file;

@@ -149,6 +149,7 @@ pub(super) mod tests {
             priority: 100,
             for_clients: ClientEndpoints::default(),
             config_epoch: Epoch(0),
+            safety: Default::default(),
         };
         for (zones, want) in [("ababab", 4), ("aaaaaa", 4), ("abbabb", 5), ("      ", 4)] {
             let zones = (1..).zip(zones.split("").filter(|zone| !zone.is_empty()));

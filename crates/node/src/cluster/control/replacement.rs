@@ -62,6 +62,7 @@ mod tests {
                 priority: 100,
                 for_clients: ClientEndpoints::default(),
                 config_epoch: Epoch(0),
+                safety: Default::default(),
             };
             topology.nodes.insert(id(number), node);
         }

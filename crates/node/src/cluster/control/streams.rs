@@ -1,6 +1,7 @@
 //! Streams to the sentinels. Each has a task that reconnects whenever the stream closes.
 
 use std::collections::{BTreeSet, VecDeque};
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -21,6 +22,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::{Channel, Endpoint};
 
 use super::agent::Input;
+use super::lifeline::Lifeline;
 use crate::node::directory::Directory;
 
 /// Capacity of each sentinel's send queue. Excess messages are dropped, which is equivalent to late
@@ -109,8 +111,10 @@ pub(super) struct Sentinel {
     channel: Channel,
     /// A separate, lazily opened connection for large requests that would delay heartbeats.
     bulk_channel: Channel,
+    /// Without a keepalive.
+    lifeline_endpoint: Arc<Endpoint>,
     name: Arc<str>,
-    keyring: Arc<Keyring>,
+    connector: Connector,
 }
 
 impl Sentinel {
@@ -121,7 +125,9 @@ impl Sentinel {
         } else {
             address.host.clone()
         };
-        let endpoint = Endpoint::from_shared(format!("http://{host}:{}", address.grpc_port))?
+        let idle = Endpoint::from_shared(format!("http://{host}:{}", address.grpc_port))?;
+        let endpoint = idle
+            .clone()
             .http2_keep_alive_interval(KEEP_ALIVE)
             .keep_alive_timeout(KEEP_ALIVE)
             .keep_alive_while_idle(true);
@@ -130,7 +136,8 @@ impl Sentinel {
             channel: open(),
             bulk_channel: open(),
             name: name.into(),
-            keyring: connector.keyring,
+            lifeline_endpoint: Arc::new(idle),
+            connector,
         })
     }
 
@@ -149,8 +156,9 @@ impl Sentinel {
         let mut backoff = RECONNECT_BACKOFF;
         let mut logged_errors = BTreeSet::new();
         let mut refused_since = None;
+        let mut lifeline = Lifeline::default();
         while !inbox.is_closed() {
-            let result = self.run_stream(member, &directory, &inbox).await;
+            let result = self.run_stream(member, &directory, &inbox, &mut lifeline).await;
             let is_refused =
                 result.as_ref().is_err_and(|status| status.code() == tonic::Code::AlreadyExists);
             refused_since = is_refused.then(|| refused_since.unwrap_or_else(Instant::now));
@@ -183,13 +191,14 @@ impl Sentinel {
         member: Member,
         directory: &Arc<Directory>,
         inbox: &mpsc::UnboundedSender<Input>,
+        lifeline: &mut Lifeline,
     ) -> Result<(), tonic::Status> {
         let (outbox, outgoing) = mpsc::channel::<NodeMessage>(OUTBOX_CAPACITY);
         outbox.try_send((&FromNode::Open(member)).into()).expect("the outbox is empty");
         let mut client = ControlClient::new(self.channel.clone());
         let opening = client.attach(
             ReceiverStream::new(outgoing)
-                .map(announcer(Arc::clone(&self.keyring), Arc::clone(directory))),
+                .map(announcer(Arc::clone(&self.connector.keyring), Arc::clone(directory))),
         );
         let timed_out = |_| tonic::Status::deadline_exceeded("timed out");
         let reply = tokio::time::timeout(OPEN_TIMEOUT, opening).await.map_err(timed_out)??;
@@ -207,7 +216,13 @@ impl Sentinel {
         let mut inbox_open =
             inbox.send(Input::StreamOpened(id, Arc::clone(&self.name), outbox)).is_ok();
         let mut topology = Arc::default();
-        while inbox_open && let Ok(Some(message)) = incoming.message().await {
+        let mut renewal = pin!(lifeline.maintain(&self.lifeline_endpoint, &self.connector, member));
+        while inbox_open {
+            let received = tokio::select! {
+                received = incoming.message() => received,
+                () = &mut renewal => break,
+            };
+            let Ok(Some(message)) = received else { break };
             let message = match decode(message) {
                 Ok(message) => message,
                 Err(error) => {

@@ -133,7 +133,7 @@ fn invalid_changes_are_rejected_locally() {
         features: Some(slotward_topology::Features::ALL),
     };
     let refused = |change| plan(&view, change).unwrap_err();
-    let failover = |force| ClusterChange::Failover { force, takeover: false };
+    let failover = |force| ClusterChange::Failover { force, accepts_split_brain: false };
     assert_eq!(refused(failover(false)), "ERR You should send CLUSTER FAILOVER to a replica");
     let replica = ChangeContext { role: NodeRole::Replica, ..view };
     let text = plan(&replica, failover(false)).unwrap_err();
