@@ -13,7 +13,8 @@ endif
 
 .PHONY: help up down status failover check test test-all test-rest tests-only coverage fix fmt docs tidy clean build test-tools bench bench-guards bench-deployments \
 	growth ship package test-rules monitoring test-packages test-upgrade test-clients test-modules test-tier test-s3 conformance torture \
-	fuzz asan asan-build soak scenarios drill drill-history far test-regions test-outage test-compose test-kubernetes test-image
+	fuzz asan asan-build soak scenarios drill drill-history far test-regions test-outage test-compose test-kubernetes test-image \
+	test-partitions test-checkers
 
 help:
 	@echo "make up          build, then start a cluster of 6 data nodes and 3 sentinels"
@@ -33,7 +34,7 @@ help:
 	@echo "make bench       CPU time per command; bench-NAME runs others (bench/README.md)"
 	@echo
 	@echo "Long suites (tests/README.md): scenarios torture conformance soak fuzz asan drill far"
-	@echo "  drill-history monitoring test-upgrade test-clients test-s3 test-packages"
+	@echo "  drill-history monitoring test-upgrade test-clients test-s3 test-packages test-partitions test-checkers"
 	@echo "  test-modules test-tier test-regions test-outage test-compose test-kubernetes test-image"
 
 # A local cluster
@@ -129,6 +130,7 @@ torture: build test-tools
 soak: build test-tools
 	cargo xtask soak
 	cargo xtask sim --seeds $(or $(SEEDS),10000)
+	cargo xtask sim --raft $(or $(SEEDS),10000)
 	cargo xtask sim --moves $(or $(SEEDS),10000)
 	cargo xtask sim --regions $(or $(SEEDS),20000)
 	cargo xtask sim --active $(or $(SEEDS),20000)
@@ -139,6 +141,15 @@ soak: build test-tools
 	KEYS=1000000 $(PYTEST) -q tests/tools/test_verify.py
 	$(PYTHON) -m long.consistency --seed $(or $(SEED),1) --runs $(or $(RUNS),16) --duration 60
 	$(PYTHON) -m long.consistency --seed $(or $(SEED),1) --runs $(or $(RUNS),4) --duration 60 --proxy
+
+test-partitions: build test-tools
+	$(PYTHON) -m long.consistency --partitions --seed $(or $(SEED),1) --runs $(or $(RUNS),15)
+	$(PYTHON) -m long.consistency --partitions --seed $(or $(SEED),16) --runs $(or $(RUNS),15) --workers 12
+
+test-checkers: test-tools
+	SLOTWARD_PLANTED_BUG=LeaseNeverExpires cargo build --locked --target-dir target/planted \
+		-p slotward -p slotward-failover --features slotward-failover/plants
+	BINARY=$(CURDIR)/target/planted/debug/slotward .venv/bin/python -m pytest -q -s tests/long/planted_lease.py
 
 drill: build test-tools
 	ROUNDS=$(or $(ROUNDS),1) $(PYTEST) -s tests/long/drill_netns.py $(if $(T),-k $(T))

@@ -8,10 +8,14 @@ import pytest
 from long.consistency.checks import verify
 from long.consistency.client import OK, REFUSED, UNKNOWN, Client
 from long.consistency.cluster import Cluster, Settings
+from long.consistency.partitions import SHAPES
 from long.consistency.runner import run
 from long.consistency.workload import KINDS, Workload
-from support import seeds
+from support import seeds, switchboard
 from support.harness import eventually
+
+# The verdict of the independent checker, which covers several of our checks.
+ILLEGAL = "not-linearizable"
 
 
 @pytest.mark.parametrize(("proxy", "encrypted"), [(False, True), (True, False)])
@@ -22,6 +26,14 @@ def test_faults_during_slot_moves_violate_nothing(tmp_path, proxy, encrypted):
     assert not result.violations, f"logs and history are in {tmp_path}"
     assert result.rounds > 0
     assert {operation.kind for operation in result.history if operation.outcome == OK} == set(KINDS)
+
+
+@pytest.mark.skipif(switchboard.why_not() is not None, reason=str(switchboard.why_not()))
+@pytest.mark.real_timing
+def test_partitions_during_slot_moves_violate_nothing(tmp_path):
+    result = run(tmp_path, Settings("separate", "insync", "none", partitions=True), seeds.seed(1), 8, SHAPES)
+    assert not result.violations, f"logs and history are in {tmp_path}"
+    assert result.rounds > 0
 
 
 @pytest.fixture(scope="module")
@@ -113,10 +125,10 @@ class DropsPartOfTransactions(Client):
 @pytest.mark.parametrize(("client_class", "failing"), [
     (Client, set()),
     (LosesOneReply, set()),
-    (RepeatsWrites, {"duplicate-write"}),
-    (MisreportsOneWrite, {"refused-but-executed"}),
-    (CachesReads, {"stale-read"}),
-    (ReversesReads, {"stale-read"}),
+    (RepeatsWrites, {"duplicate-write", ILLEGAL}),
+    (MisreportsOneWrite, {"refused-but-executed", ILLEGAL}),
+    (CachesReads, {"stale-read", ILLEGAL}),
+    (ReversesReads, {"stale-read", ILLEGAL}),
     (ReversesPipelines, {"reordered-pipeline"}),
     (DropsPartOfTransactions, {"torn-transaction"}),
 ])
@@ -129,8 +141,8 @@ def test_deleted_value_is_a_lost_write_outside_of_a_loss_window(small_cluster, w
     exercise(workload)
     write = remove_first_append(workload)
     end = workload.history[-1].end
-    assert set(verify(small_cluster, workload)) == {"lost-write"}
-    assert set(verify(small_cluster, workload, [(workload.history[-1].start, end)])) == {"lost-write"}
+    assert set(verify(small_cluster, workload)) == {"lost-write", ILLEGAL}
+    assert set(verify(small_cluster, workload, [(workload.history[-1].start, end)])) == {"lost-write", ILLEGAL}
     assert not verify(small_cluster, workload, [(write.start, end)])
 
 

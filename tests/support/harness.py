@@ -121,6 +121,7 @@ class Process:
 
     def __init__(self, command, port, folder, check=None):
         self.command = [str(part) for part in command]
+        self.host = HOST
         self.port = port
         self.folder = pathlib.Path(folder)
         self.folder.mkdir(parents=True, exist_ok=True)
@@ -135,7 +136,7 @@ class Process:
 
     @property
     def address(self):
-        return f"{HOST}:{self.port}"
+        return f"{self.host}:{self.port}"
 
     @property
     def pid(self):
@@ -180,7 +181,7 @@ class Process:
         options.setdefault("driver_info", _driver_info)
         # The tests themselves decide what to repeat.
         options.setdefault("retry", None)
-        return redis.Redis(HOST, self.port, **options)
+        return redis.Redis(self.host, self.port, **options)
 
     def call(self, *arguments, **options):
         client = self.client(**options)
@@ -191,7 +192,7 @@ class Process:
 
     def text(self, *arguments):
         """A string reply as the server sent it, which redis-py would parse."""
-        with contextlib.closing(resp.Connection(self.port)) as connection:
+        with contextlib.closing(resp.Connection(self.port, self.host)) as connection:
             reply = connection.call(*arguments)
         assert not isinstance(reply, resp.Error), reply
         return reply.decode()

@@ -2,6 +2,6 @@
 
     PYTHONPATH=tests .venv/bin/python -m long.consistency --seed 1 --duration 60
 
-`cluster` runs the processes, `client` routes requests, `workload` records them, `faults` injects the faults,
-`checks` finds violations in the record, and `runner` puts these together.
+`cluster` runs the processes, `client` routes requests, `workload` records them, `faults` and `partitions` inject
+the faults, `checks` and `linearizability` find violations in the record, and `runner` puts these together.
 """

@@ -9,6 +9,7 @@ import tempfile
 
 from .cluster import ACKS, DISKS, FORMS, Settings
 from .faults import KINDS
+from .partitions import SHAPES
 from .runner import run
 
 # Ordered so that any four consecutive seeds cover both forms with both modes, and any sixteen cover everything.
@@ -31,8 +32,14 @@ def main():
     parser.add_argument("--disk", choices=DISKS)
     parser.add_argument("--proxy", action="store_true", help="connect the clients to the proxy ports")
     parser.add_argument("--encrypted", action="store_true", help="enable encryption at rest")
-    parser.add_argument("--faults", nargs="+", choices=KINDS, default=KINDS)
+    parser.add_argument("--partitions", action="store_true", help="inject network faults; needs root")
+    parser.add_argument("--workers", type=int, help="active workers per node")
+    parser.add_argument("--faults", nargs="+", choices=KINDS + SHAPES,
+                        help="by default the partitions with --partitions, and otherwise all others")
     arguments = parser.parse_args()
+    arguments.faults = arguments.faults or (SHAPES if arguments.partitions else KINDS)
+    if set(arguments.faults) & set(SHAPES) and not arguments.partitions:
+        parser.error("these faults need --partitions")
     if set(arguments.faults) == {"kill-shard"} and arguments.disk != "always":
         parser.error("kill-shard needs --disk always")
     given = {name: getattr(arguments, name) for name in Settings._fields if getattr(arguments, name)}

@@ -8,6 +8,7 @@ from support import harness
 from support.harness import eventually
 
 from .client import OK, REFUSED
+from .linearizability import nonlinearizable_lists
 
 
 def verify(cluster, workload, loss_windows=(), stuck=None, timeout_s=harness.DEADLINE_S):
@@ -30,6 +31,7 @@ def verify(cluster, workload, loss_windows=(), stuck=None, timeout_s=harness.DEA
         lists, audits = contents.lists, contents.audits
         found["lost-write"] = lost_writes(history, lists, loss_windows)
         found["stale-read"] = stale_reads(history, lists)
+        found["not-linearizable"] = nonlinearizable_lists(history, lists, loss_windows)
         found["old-key-missing"] = missing_old_keys(contents.old_keys)
         found["replica-differs"] = differing_replicas(digests)
     found["duplicate-write"] = duplicate_writes(history, lists)

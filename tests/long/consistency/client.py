@@ -5,7 +5,7 @@ import random
 from typing import NamedTuple
 
 from support import resp
-from support.harness import eventually
+from support.harness import HOST, eventually
 
 OK, REFUSED, UNKNOWN = "ok", "refused", "unknown"
 
@@ -30,8 +30,10 @@ class _ExactReader(io.BufferedReader):
 class Client:
     """Learns routes from MOVED and keeps them until they fail, so it also sends requests to deposed masters."""
 
-    def __init__(self, ports, timeout_s=5):
+    def __init__(self, ports, timeout_s=5, hosts=None):
         self.ports = ports
+        # By port, for nodes that are not on loopback.
+        self.hosts = hosts or {}
         self.timeout_s = timeout_s
         self._routes = {}
         self._connections = {}
@@ -98,7 +100,7 @@ class Client:
 
     def _connect(self, port):
         if port not in self._connections:
-            connection = resp.Connection(port, timeout=self.timeout_s)
+            connection = resp.Connection(port, self.hosts.get(port, HOST), self.timeout_s)
             connection.file = _ExactReader(connection.file.detach())
             self._connections[port] = connection
         return self._connections[port]

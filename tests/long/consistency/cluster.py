@@ -1,5 +1,6 @@
 """The cluster under test: its processes, its topology and its health."""
 
+import glob
 import json
 import subprocess
 from typing import NamedTuple
@@ -30,6 +31,10 @@ class Settings(NamedTuple):
     # Whether clients use the proxy ports.
     proxy: bool = False
     encrypted: bool = False
+    # Whether each process and client has a network namespace and each process a clock of its own.
+    partitions: bool = False
+    # 0 leaves the number of workers to the nodes.
+    workers: int = 0
 
 
 class Shard(NamedTuple):
@@ -39,17 +44,26 @@ class Shard(NamedTuple):
 
 
 class Cluster:
-    """Shards of a master and a replica on loopback. As a context manager it starts and kills them."""
+    """Shards of a master and a replica, on loopback or a switchboard. As a context manager it runs them."""
 
-    def __init__(self, folder, settings, shard_count=3):
+    def __init__(self, folder, settings, shard_count=3, switchboard=None):
         self.folder = folder
+        self.switchboard = switchboard
+        self.places = {}
         self.settings = settings
         self.shard_count = shard_count
         self.sentinels = harness.sentinels(folder) if settings.form == "separate" else []
+        for sentinel in self.sentinels:
+            self._house(sentinel)
+        for sentinel in self.sentinels:
+            sentinel.command[sentinel.command.index("--peers") + 1] = harness.sentinel_list(self.sentinels)
         self.client_ports = []
+        self.client_hosts = {}
         self.nodes = [self._node() for _ in range(2 * shard_count)]
         self.processes = self.sentinels + self.nodes
         self.disks = {process: Disk(process) for process in self.processes}
+        for process in self.places:
+            self._fake_clock(process)
         if settings.encrypted:
             keys = KeyFile(folder)
             for process in self.processes:
@@ -66,8 +80,29 @@ class Cluster:
                             "--slot-migration-bytes-per-second", MOVE_RATE, "--disk-timeout-ms", DISK_TIMEOUT_MS,
                             "--write-acks", self.settings.acks, *DISKS[self.settings.disk], *form)
         node.command += ["--proxy-port", str(proxy_port)] * self.settings.proxy
+        if self.settings.workers:
+            node.command += ["--io-threads", str(self.settings.workers), "--io-threads-always-active", "yes"]
+        self._house(node)
         self.client_ports.append(proxy_port or node.port)
+        self.client_hosts[proxy_port or node.port] = node.host
         return node
+
+    def _house(self, process):
+        if self.switchboard:
+            self.places[process] = self.switchboard.house(process)
+
+    def _fake_clock(self, process):
+        (library,) = glob.glob("/usr/lib/*/faketime/libfaketimeMT.so.1")
+        self.set_clock(process, 0)
+        process.environment["LD_PRELOAD"] += f" {library}"
+        process.environment.update(FAKETIME_TIMESTAMP_FILE=f"{process.folder}.clock", FAKETIME_CACHE_DURATION="1",
+                                   DONT_FAKE_MONOTONIC="1")
+
+    def set_clock(self, process, offset_s):
+        """Within a second, the time of day of the process differs from the real one by this much."""
+        new = process.folder.with_name("next.clock")
+        new.write_text(f"{offset_s:+d}\n")
+        new.rename(f"{process.folder}.clock")
 
     def __enter__(self):
         try:

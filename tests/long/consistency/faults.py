@@ -19,13 +19,14 @@ from support.harness import eventually
 
 KINDS = ("kill", "pause", "terminate", "failover", "kill-sentinel", "kill-shard", "restore",
          "break-disk", "slow-disk", "sentinel-disks", "power-cut", "starve")
-# These may lose asynchronous writes that the replica did not have when the round began.
-LOSSY = ("kill", "pause", "kill-sentinel", "restore", "sentinel-disks", "power-cut", "starve")
 MOVE_TIMEOUT_S = 20
 SERVE_TIMEOUT_S = 40
 
 
 class Faults:
+    # These may lose asynchronous writes that the replica did not have when the round began.
+    lossy = ("kill", "pause", "kill-sentinel", "restore", "sentinel-disks", "power-cut", "starve")
+
     def __init__(self, cluster, seed, kinds, log):
         self.cluster = cluster
         self.seed = seed
@@ -60,7 +61,7 @@ class Faults:
         self.rounds += 1
         window = [time.monotonic(), math.inf]
         source, target = self.rng.sample(self.cluster.wait_healthy(), 2)
-        if kind in LOSSY:
+        if kind in self.lossy:
             self.loss_windows.append(window)
         shard = self.rng.choice((source, target, target))
         victim = shard.master if self.rng.random() < 0.75 else shard.replica

@@ -1,14 +1,18 @@
 """One run: form a cluster, inject faults under the workload, check, report."""
 
 import collections
+import contextlib
 import json
 import time
 from typing import NamedTuple
 
+from support.switchboard import Switchboard
+
 from .checks import verify
 from .cluster import Cluster
 from .faults import KINDS, Faults
-from .workload import Workload
+from .partitions import Partitions
+from .workload import CLIENT_TIMEOUTS_S, Workload
 
 SHOWN_PER_CHECK = 5
 
@@ -26,13 +30,15 @@ def log(text):
 
 def run(folder, settings, seed, duration_s, kinds=KINDS):
     log(f"--seed {seed} --duration {duration_s:g} --form {settings.form} --acks {settings.acks} --disk {settings.disk}"
-        + " --proxy" * settings.proxy)
-    with Cluster(folder, settings) as cluster:
-        workload = Workload(cluster.client_ports)
+        + " --proxy" * settings.proxy + " --partitions" * settings.partitions + f" --workers {settings.workers}")
+    with (Switchboard() if settings.partitions else contextlib.nullcontext() as switchboard,
+          Cluster(folder, settings, switchboard=switchboard) as cluster):
+        workload = Workload(cluster.client_ports, hosts=cluster.client_hosts)
         workload.write_old_keys()
-        faults = Faults(cluster, seed, kinds, log)
+        places = [switchboard.add_place() for _ in CLIENT_TIMEOUTS_S] if switchboard else []
+        faults = Partitions(cluster, seed, kinds, log, places) if switchboard else Faults(cluster, seed, kinds, log)
         stuck = None
-        with workload.running(seed):
+        with workload.running(seed, places):
             try:
                 faults.run(duration_s)
             except AssertionError as error:

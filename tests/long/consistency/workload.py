@@ -62,8 +62,9 @@ def _commands(kind, key, value):
 
 
 class Workload:
-    def __init__(self, ports, prefix="run", old_slots=128):
+    def __init__(self, ports, prefix="run", old_slots=128, hosts=None):
         self.ports = ports
+        self.hosts = hosts
         self.prefix = prefix
         self.history = []
         self.old_keys = [[f"{{{prefix}:old:{tag}}}:{index}" for index in range(OLD_KEYS_PER_SLOT)]
@@ -72,7 +73,7 @@ class Workload:
 
     def write_old_keys(self):
         """Keys that are never written again. They also give slot moves enough data to be hit by a fault."""
-        with contextlib.closing(Client(self.ports)) as client:
+        with contextlib.closing(Client(self.ports, hosts=self.hosts)) as client:
             for keys in self.old_keys:
                 client.call(keys[0], ("MSET", *(word for key in keys for word in (key, _old_value(key)))))
 
@@ -93,22 +94,23 @@ class Workload:
         return replies[-1]
 
     @contextlib.contextmanager
-    def running(self, seed):
-        """Concurrent clients perform random operations for the duration of the block."""
+    def running(self, seed, places=()):
+        """Concurrent clients perform random operations for the duration of the block, each in its place if any."""
         stop = threading.Event()
         errors = []
 
-        def loop(rng, timeout_s):
+        def loop(index, timeout_s):
+            rng = random.Random(f"{seed}:{index}")
+            inside = places[index].inside if places else contextlib.nullcontext
             try:
-                with contextlib.closing(Client(self.ports, timeout_s)) as client:
+                with inside(), contextlib.closing(Client(self.ports, timeout_s, self.hosts)) as client:
                     while not stop.is_set():
                         reply = self.perform(client, rng.choice(KINDS), rng.randrange(ACTIVE_LISTS))
                         time.sleep(0.003 if reply.outcome == OK else 0.01)
             except Exception as error:
                 errors.append(error)
 
-        threads = [threading.Thread(target=loop, args=(random.Random(f"{seed}:{index}"), timeout_s))
-                   for index, timeout_s in enumerate(CLIENT_TIMEOUTS_S)]
+        threads = [threading.Thread(target=loop, args=client) for client in enumerate(CLIENT_TIMEOUTS_S)]
         for thread in threads:
             thread.start()
         try:
@@ -122,7 +124,7 @@ class Workload:
 
     def read_back(self):
         contents = Contents({}, {}, {})
-        with contextlib.closing(Client(self.ports)) as client:
+        with contextlib.closing(Client(self.ports, hosts=self.hosts)) as client:
             for key in {operation.key for operation in self.history}:
                 contents.lists[key] = client.call(key, *_commands("read", key, None))
                 if key.endswith(":journal"):
