@@ -178,9 +178,9 @@ def lose_a_tail(group):
     return master, replica
 
 
-def take_over(replica):
+def take_over(replica, *options):
     replica.signal(signal.SIGCONT)
-    replica.call("SLOTWARD", "TAKEOVER")
+    replica.call("SLOTWARD", "TAKEOVER", *options)
     eventually(lambda: replica.call("SET", "probe", 1), "the takeover")
 
 
@@ -195,7 +195,7 @@ def test_a_forced_promotion_keeps_lost_writes_in_a_rollback_file(start, fault, o
     if reason == "diverged":
         master.call("SAVE")
     master.kill() if fault == "kill" else master.signal(signal.SIGSTOP)
-    take_over(replica)
+    take_over(replica, *["ACCEPT-SPLIT-BRAIN"] * (fault == "freeze"))
     master.start() if fault == "kill" else master.signal(signal.SIGCONT)
     assert group.wait_settled() is replica
     assert count(master, "new") == 0

@@ -2,6 +2,7 @@
 
 import contextlib
 import hashlib
+import signal
 import socket
 
 import pytest
@@ -173,6 +174,29 @@ def test_a_half_closed_client_gets_the_element_that_was_popped(cluster, client):
     client.socket.shutdown(socket.SHUT_WR)
     assert [client.read(), client.read(), client.file.read()] == [1, [b"a", b"x"], b""]
     eventually(lambda: cluster.owner.info("clients")["blocked_clients"] == 0, "the wait to end")
+
+
+@pytest.mark.parametrize(("user", "push", "pop", "read"), [
+    ("default", ["RPUSH", "a", 1, 2, 3], ["BLPOP", "a", 0], ["LRANGE", "a", 0, -1]),
+    ("consumer", ["RPUSH", "a", 1, 2, 3], ["BLMPOP", 0, 1, "a", "RIGHT", "COUNT", 2], ["LRANGE", "a", 0, -1]),
+    ("default", ["ZADD", "a", 0.1, 1, 0.2, 2, 0.3, 3], ["BZPOPMAX", "a", 0], ["ZRANGE", "a", 0, -1]),
+])
+def test_what_was_popped_for_a_client_that_has_left_is_put_back(cluster, client, user, push, pop, read):
+    client.check("ACL", "SETUSER", "consumer", "on", "nopass", "~a", "+@connection", "+blmpop")
+    eventually(lambda: "consumer" in cluster.owner.call("ACL", "USERS"), "the owner to know the user")
+    blocked, owner = primary(cluster.entry), Client(cluster.owner)
+    blocked.check("AUTH", user, "any")
+    blocked.send_all([pop])
+    eventually(lambda: cluster.owner.info("clients")["blocked_clients"] == 1, "the client to block")
+    # The entry cannot tell the owner in time.
+    cluster.entry.signal(signal.SIGSTOP)
+    try:
+        blocked.close()
+        owner.check(*push)
+        assert len(owner.call(*read)) < 3
+    finally:
+        cluster.entry.signal(signal.SIGCONT)
+    eventually(lambda: owner.call(*read) == [b"1", b"2", b"3"], "the elements to return", 10)
 
 
 def test_the_owner_sees_the_real_client(cluster, client):

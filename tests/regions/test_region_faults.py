@@ -3,6 +3,7 @@
 import json
 import os
 import pathlib
+import signal
 
 import pytest
 
@@ -110,6 +111,27 @@ def test_a_damaged_log_is_replaced_by_a_copy(folder):
         wait_equal(east, west)
         assert 1 <= west.infos("slots_copied")[0] - 16384 <= 10
         assert "damaged block: wrong checksum" in master.log
+
+
+def test_complete_slots_are_emptied_for_a_copy_only_after_the_sentinels_have_logged_that(folder):
+    """A forced switch that has found them complete could otherwise commit during the load."""
+    with two_regions(folder, (0, 0), options=("--save", "3600 1")) as (east, west):
+        (master,), (follower,), (sentinel,) = east.nodes, west.nodes, west.sentinels
+        with disconnected(east, west):
+            east.write("list", 10)
+            master.stop()
+            for file in master.folder.glob("region-log-*/*.log"):
+                file.unlink()
+            master.start()
+            sentinel.signal(signal.SIGSTOP)
+
+        def is_announced():
+            assert not follower.call("DBSIZE"), "the copy was loaded"
+            return json.loads(follower.call("SLOTWARD", "REGIONS", "NODE"))["incomplete"]
+        eventually(is_announced, "the follower to ask its sentinel", 20)
+        sentinel.signal(signal.SIGCONT)
+        wait_equal(east, west)
+        assert west.infos("slots_copied") == [2]
 
 
 def test_no_damage_to_the_log_makes_the_regions_differ(folder):

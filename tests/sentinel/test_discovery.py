@@ -297,7 +297,7 @@ def test_a_watched_node_that_lost_its_folder_comes_back_as_a_replica(found, star
 
 
 @pytest.mark.parametrize("files", [None, "rdb", "aof"])
-def test_a_wiped_master_with_keys_rejoins_unless_it_loaded_them(found, start_node, files):
+def test_a_wiped_master_rejoins_and_saves_the_keys_it_got_meanwhile(found, start_node, files):
     master = start_node("--appendonly", "no" if files == "rdb" else "yes")
     nodes = [master, replica := start_node("--replicaof", HOST, master.port)]
     master.call("SET", "precious", "data")
@@ -315,14 +315,24 @@ def test_a_wiped_master_with_keys_rejoins_unless_it_loaded_them(found, start_nod
         master.stop()
         master.start()
     three.start()
-    if files:
-        eventually(lambda: any("with its own data" in one.log for one in three.sentinels), "the refusal")
-        assert master.call("KEYS", "*") == ["stray"]
-        return
     eventually(lambda: master.call("GET", "precious") == "data", "the old master as a replica")
     assert [node.call("ROLE")[0] for node in nodes] == ["slave", "master"]
     (saved,) = master.folder.glob("rollback/*.rdb")
     assert b"stray" in saved.read_bytes()
+
+
+def test_a_wiped_master_does_not_stay_a_master_while_it_has_no_successor(found, start_node):
+    master = start_node()
+    three = found(master.port)
+    three.start()
+    eventually(lambda: settled(three, [master]), "the node in the shard")
+    three.kill()
+    master.kill()
+    shutil.rmtree(master.folder)
+    master.folder.mkdir()
+    master.start().call("SET", "stray", "write")
+    three.start()
+    eventually(lambda: master.call("ROLE")[0] == "slave", "the node to stop accepting writes")
 
 
 def test_a_node_with_data_of_its_own_does_not_rejoin(start_node):

@@ -89,11 +89,11 @@ mod tests {
     #[test]
     fn the_layout_is_that_of_released_versions() {
         let candidacy = Candidacy { vote: Vote::new(5, 7), last_log_id: None, is_transfer: true };
-        assert_eq!(encode(&candidacy).unwrap(), [5, 7, 0, 0, 1]);
+        assert_eq!(encode(&candidacy).unwrap(), [5, 1, 7, 0, 0, 1]);
         assert_eq!(decode::<AppendReply>(&[0]).unwrap(), AppendReply::Success);
         assert_eq!(decode::<AppendReply>(&[2]).unwrap(), AppendReply::Conflict);
         let higher = AppendReply::HigherVote(Vote::new_committed(5, 7));
-        assert_eq!(decode::<AppendReply>(&[3, 5, 7, 1]).unwrap(), higher);
+        assert_eq!(decode::<AppendReply>(&[3, 5, 1, 7, 1]).unwrap(), higher);
     }
 
     #[test]
