@@ -28,10 +28,12 @@ jobs:
           - monitoring
           - scenarios
           - soak
+          - test-checkers
           - test-clients
           - test-modules
           - test-outage
           - test-packages
+          - test-partitions
           - test-regions
           - test-s3
           - test-tier

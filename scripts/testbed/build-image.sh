@@ -7,7 +7,7 @@ if [ "${1-}" != build ]; then
     "$here/../install.sh" testbed
     cargo=$root/usr/local/cargo
     if [ ! -d "$cargo" ]; then
-        "$here/bootstrap.sh" "$root" build-essential,llvm-19,openssl,redis-tools
+        "$here/bootstrap.sh" "$root" build-essential,llvm-19,ca-certificates,openssl,redis-tools
         cp -a "$(rustc --print sysroot)"/{bin,lib} "$root/usr/local"
         mkdir "$cargo"
     fi

@@ -20,7 +20,7 @@ install_packages() {
     ln -sf "$dir"/env/bin/{docker-compose,kube*,helm,etcd,coredns} "$dir/conda/bin"
     mkdir -p "$dir/client/cli-plugins"
     ln -sf "$dir/env/bin/docker-compose" "$dir/client/cli-plugins"
-    "$here/bootstrap.sh" "$dir/base" openssl,redis-tools
+    "$here/bootstrap.sh" "$dir/base" ca-certificates,openssl,redis-tools
     touch "$dir/installed"
 }
 
@@ -68,7 +68,7 @@ start_docker() {
     docker image inspect debian:bookworm-slim >/dev/null 2>&1 || tar -C "$dir/base" -c . | docker import - debian:bookworm-slim
 }
 
-export TESTBED_DIR=$dir DOCKER_BUILDKIT=1
+export TESTBED_DIR=$dir DOCKER_BUILDKIT=1 DNS_TTL_S=${DNS_TTL_S:-30}
 if [ -n "${IN_TESTBED-}" ]; then
     # shellcheck source=scripts/testbed/kubernetes.sh
     . "$here/kubernetes.sh"

@@ -32,7 +32,7 @@ def test_a_master_that_cannot_be_stopped_is_replaced_only_if_the_risk_is_accepte
     master.signal(signal.SIGSTOP)
     replica.start()
     eventually(lambda: shard(replica)["state"] != "ok", "the silence")
-    with pytest.raises(redis.ResponseError, match="may still serve.*ACCEPT-SPLIT-BRAIN"):
+    with pytest.raises(redis.ResponseError, match=r"may still serve.*ACCEPT-SPLIT-BRAIN"):
         replica.call("CLUSTER", "FAILOVER", "TAKEOVER")
     recover = ("cluster", "recover", "--yes", "--cluster", replica.address)
     status, _, errors = run_binary(*recover)
@@ -90,6 +90,7 @@ def test_write_acks_of_any_member_apply_to_the_master(start):
     eventually(lambda: not waits_for_replica(), "asynchronous writes")
 
 
+@pytest.mark.privileged
 @pytest.mark.skipif(switchboard.why_not() is not None, reason=str(switchboard.why_not()))
 def test_a_firewall_that_rejects_packets_to_the_master_is_not_taken_for_a_crash(folder):
     """The sentinel and the replica see their connections reset and refused. The master sees nothing."""

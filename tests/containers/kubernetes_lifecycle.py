@@ -91,7 +91,10 @@ def test_failures_and_restore(manager, mode):
                     space.kubectl("delete", f"pvc/data-{sick}", f"pod/{sick}", "--wait=false")
                 wait(lambda: space.kubectl("wait", f"pod/{sick}", "--for=condition=Ready"), "the replacement")
             with load.during("deleting all pods", outage_s=120):
-                space.kubectl("delete", "pods", "-l", "app.kubernetes.io/component in (node,sentinel)")
+                old = prod.pod_ids().items()
+                # kubectl may wait for ever if a pod of the same name appears at once.
+                space.kubectl("delete", "pods", "--wait=false", "-l", "app.kubernetes.io/component in (node,sentinel)")
+                wait(lambda: not old & prod.pod_ids().items(), "new pods")
                 prod.wait_healthy()
         prod.change(backup={**store, "schedule": "* * * * *", "keep": "2"})
         wait(lambda: space.get("cronjob", f"{prod.name}-backup")["status"]["lastSuccessfulTime"], "a backup")

@@ -28,6 +28,7 @@ def test_faults_during_slot_moves_violate_nothing(tmp_path, proxy, encrypted):
     assert {operation.kind for operation in result.history if operation.outcome == OK} == set(KINDS)
 
 
+@pytest.mark.privileged
 @pytest.mark.skipif(switchboard.why_not() is not None, reason=str(switchboard.why_not()))
 @pytest.mark.real_timing
 def test_partitions_during_slot_moves_violate_nothing(tmp_path):

@@ -182,6 +182,7 @@ def test_a_half_closed_client_gets_the_element_that_was_popped(cluster, client):
     ("default", ["ZADD", "a", 0.1, 1, 0.2, 2, 0.3, 3], ["BZPOPMAX", "a", 0], ["ZRANGE", "a", 0, -1]),
 ])
 def test_what_was_popped_for_a_client_that_has_left_is_put_back(cluster, client, user, push, pop, read):
+    """The consumer may not push, so the node does that as an internal user."""
     client.check("ACL", "SETUSER", "consumer", "on", "nopass", "~a", "+@connection", "+blmpop")
     eventually(lambda: "consumer" in cluster.owner.call("ACL", "USERS"), "the owner to know the user")
     blocked, owner = primary(cluster.entry), Client(cluster.owner)

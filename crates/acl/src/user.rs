@@ -46,8 +46,16 @@ impl User {
 
     /// Creates a user with all permissions and no password.
     pub fn unlimited(registry: &Registry) -> User {
+        User::with_all_keys(registry, &["&*", "+@all"])
+    }
+
+    /// Creates an internal user with access to all keys, no password, and these further rules.
+    ///
+    /// # Panics
+    /// If a rule is invalid.
+    pub fn with_all_keys(registry: &Registry, rules: &[&str]) -> User {
         let mut user = User::new(registry, Defaults::default());
-        for rule in ["on", "nopass", "~*", "&*", "+@all"] {
+        for rule in ["on", "nopass", "~*"].iter().chain(rules) {
             user.apply(registry, Defaults::default(), rule.as_bytes()).expect("the rule is valid");
         }
         user

@@ -1,8 +1,9 @@
 //! `slotward cluster ok-to-stop`: checks that the cluster can lose a member.
 
+use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
-use anyhow::{bail, ensure};
+use anyhow::{Context, bail, ensure};
 use clap::Args;
 use slotward_admin_client::access::Access;
 use slotward_admin_client::output::print_line;
@@ -88,6 +89,16 @@ fn confirmed_report(source: &Source, address: &str) -> anyhow::Result<Report> {
     }
 }
 
+/// Like [`confirmed_report`], but gives up at `deadline`. Once all sentinels are gone, asking each in
+/// turn takes many seconds, by which a pod would prolong the outage of a cluster that is replaced.
+fn report_until(source: &Source, address: &str, deadline: Instant) -> anyhow::Result<Report> {
+    let (sender, receiver) = mpsc::channel();
+    let (source, address) = (source.clone(), address.to_owned());
+    std::thread::spawn(move || drop(sender.send(confirmed_report(&source, &address))));
+    let report = receiver.recv_timeout(deadline.saturating_duration_since(Instant::now()));
+    report.ok().context("cannot read the cluster's state: the sentinels do not reply")?
+}
+
 /// Runs `cluster ok-to-stop`.
 pub fn run(access: &Access, options: &OkToStop) -> anyhow::Result<()> {
     let source = options.sentinels.source(access);
@@ -97,7 +108,10 @@ pub fn run(access: &Access, options: &OkToStop) -> anyhow::Result<()> {
     let mut replica_seen_at = started;
     let mut was_degraded = None;
     loop {
-        let report = confirmed_report(&source, address)?;
+        let report = match options.wait_s {
+            0 => confirmed_report(&source, address)?,
+            _ => report_until(&source, address, useful_at + ELECTION_TIMEOUT + CONFIRM_TIMEOUT)?,
+        };
         let Some(why) = obstacle(&report, address) else {
             let mut members = report
                 .nodes()

@@ -825,7 +825,7 @@ settings! {
     down_after_ms: u64 = "down-after-ms", "1200" => row(Int(10, 600_000)).at_start();
     /// Milliseconds that a node has to reconnect before a closed stream counts as a crash.
     reconnect_wait_ms: u64 = "reconnect-wait-ms", "50" => row(Int(0, 60_000)).at_start();
-    /// `strict` waits for the lease to expire even if the master appears to have crashed.
+    /// (Sentinel) `strict` waits for the lease to expire even if the master appears to have crashed.
     fencing: &'static str = "fencing", "fast" => row(Choice(&["fast", "strict"])).at_start();
     /// (Sentinel) milliseconds between Raft heartbeats, up to 2/3 of `raft-election-min-ms`.
     raft_heartbeat_ms: u64 = "raft-heartbeat-ms", "100" => row(Int(1, 60_000)).at_start();

@@ -14,6 +14,8 @@ use crate::learned;
 const FALLBACK_DELAY: Duration = Duration::from_millis(200);
 /// Interval at which a pending connection checks for a newly learned address.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
+/// Interval at which a pending connection resolves its name again.
+const RESOLVE_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Connects to `host`, from the address `source` if given.
 ///
@@ -42,10 +44,17 @@ pub async fn is_listening(host: &str, port: u16, limit: Duration) -> bool {
     matches!(timeout(limit, connecting).await, Ok(Ok(_)))
 }
 
-/// Whether the machine at this address replies within `limit` that nothing listens on the port.
-pub async fn is_refused(host: &str, port: u16, limit: Duration) -> bool {
-    let connecting = connect_by_name(host.trim_matches(['[', ']']), port, None);
-    matches!(timeout(limit, connecting).await, Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused)
+/// Whether `host` is this machine's loopback, and nothing listens on the port. A refusal from any
+/// other address may come from a firewall.
+pub async fn is_vacant(host: &str, port: u16, limit: Duration) -> bool {
+    let check = async {
+        let found: Vec<_> =
+            lookup_host((host.trim_matches(['[', ']']), port)).await.ok()?.collect();
+        let is_local = found.iter().all(|address| address.ip().is_loopback());
+        let error = is_local.then(|| connect_to_any(&found, None))?.await.err()?;
+        Some(error.kind() == io::ErrorKind::ConnectionRefused)
+    };
+    timeout(limit, check).await == Ok(Some(true))
 }
 
 async fn race(
@@ -68,12 +77,46 @@ async fn race(
 }
 
 async fn connect_by_name(host: &str, port: u16, source: Option<IpAddr>) -> io::Result<TcpStream> {
-    let Some(source) = source else { return TcpStream::connect((host, port)).await };
+    let resolve = || async move {
+        let is_usable =
+            |address: &SocketAddr| source.is_none_or(|ip| ip.is_ipv4() == address.is_ipv4());
+        Ok(lookup_host((host, port)).await?.filter(is_usable).collect())
+    };
+    connect_resolved(resolve, source).await
+}
+
+/// Starts over when the name gets other addresses. An attempt at the address of a replaced pod gets
+/// no reply, and would otherwise hang until the caller's timeout.
+async fn connect_resolved<Lookup: Future<Output = io::Result<Vec<SocketAddr>>>>(
+    resolve: impl Fn() -> Lookup,
+    source: Option<IpAddr>,
+) -> io::Result<TcpStream> {
+    let mut addresses = resolve().await?;
+    let mut interval = RESOLVE_INTERVAL;
+    loop {
+        let moved = async {
+            loop {
+                sleep(interval).await;
+                let current = resolve().await.unwrap_or_default();
+                if !current.is_empty() && !current.iter().any(|it| addresses.contains(it)) {
+                    return current;
+                }
+            }
+        };
+        addresses = tokio::select! {
+            result = connect_to_any(&addresses, source) => return result,
+            current = moved => current,
+        };
+        // A name that rotates must leave time to connect.
+        interval *= 2;
+    }
+}
+
+async fn connect_to_any(addresses: &[SocketAddr], source: Option<IpAddr>) -> io::Result<TcpStream> {
     let mut last_error =
-        io::Error::other(format!("{host} has no address in the same family as {source}"));
-    let addresses = lookup_host((host, port)).await?;
-    for address in addresses.filter(|address| address.is_ipv4() == source.is_ipv4()) {
-        match connect_to(address, Some(source)).await {
+        io::Error::other("the host has no address in the same family as the source address");
+    for &address in addresses {
+        match connect_to(address, source).await {
             Ok(stream) => return Ok(stream),
             Err(error) => last_error = error,
         }
@@ -94,6 +137,23 @@ mod tests {
     use std::net::TcpListener;
 
     use super::*;
+
+    #[tokio::test]
+    async fn a_pending_attempt_follows_the_name_to_its_new_address() {
+        // A listener whose queue is full ignores further attempts.
+        let socket = TcpSocket::new_v4().unwrap();
+        socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+        let silent = socket.listen(0).unwrap();
+        let old = silent.local_addr().unwrap();
+        let _queued = TcpStream::connect(old).await.unwrap();
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let new = listener.local_addr().unwrap();
+        let answer = std::cell::Cell::new(old);
+        let connecting =
+            connect_resolved(|| std::future::ready(Ok(vec![answer.replace(new)])), None);
+        let stream = timeout(Duration::from_secs(30), connecting).await.unwrap().unwrap();
+        assert_eq!(stream.peer_addr().unwrap(), new);
+    }
 
     #[tokio::test]
     async fn a_learned_address_comes_first_and_the_name_is_the_fallback() {

@@ -11,6 +11,6 @@ mod connect;
 mod learned;
 mod local;
 
-pub use connect::{connect, is_listening, is_refused};
+pub use connect::{connect, is_listening, is_vacant};
 pub use learned::{learn, learned};
 pub use local::{LocalHost, is_local, record_source};

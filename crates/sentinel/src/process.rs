@@ -47,6 +47,9 @@ const SNAPSHOT_EVERY: u64 = 2000;
 const RESERVED_FDS: u64 = 128;
 /// File descriptors reserved for nodes, each of which has two connections to every sentinel.
 const NODE_FDS: u64 = 2048;
+/// A firewall could reset a node's lifeline in reply to an earlier probe, which would look like a
+/// crash.
+const GRPC_KEEPALIVE_SECONDS_MIN: u32 = 300;
 /// Timeout for a graceful shutdown.
 const STOP_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -308,6 +311,12 @@ fn open_ports(
         None => "the setting 'grpc-port', by default port + 1000",
     };
     let grpc_listener = listen(config, config.grpc_port(address), setting)?;
+    if (1..GRPC_KEEPALIVE_SECONDS_MIN).contains(&config.settings.settings().tcp_keepalive) {
+        for listener in &grpc_listener {
+            // It has just been set on the same socket.
+            let _ = set_keepalive(&SockRef::from(listener), GRPC_KEEPALIVE_SECONDS_MIN);
+        }
+    }
     Ok([resp_listener, tls_listener, http_listener, grpc_listener])
 }
 

@@ -36,7 +36,8 @@ class Partitions(Faults):
     def _bridged(self, shard, victim):
         """Some processes reach both sides, so that they disagree with the others about who is down."""
         side, rest = self._sides(shard, victim)
-        bridges = self.rng.choice(([shard.replica], [self.cluster.leader()], self.rng.sample(self.cluster.processes, 2)))
+        any_two = self.rng.sample(self.cluster.processes, 2)
+        bridges = self.rng.choice(([shard.replica], [self.cluster.leader()], any_two))
         self.log("  bridged by " + " ".join(process.address for process in bridges))
         rest = [place for place in rest if place not in map(self.cluster.places.get, bridges)]
         self._hold("partition", side, both_ways(side, rest))

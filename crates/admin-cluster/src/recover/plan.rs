@@ -166,7 +166,7 @@ fn unfenced_master(survey: &Survey, status: &Status, action: &Action) -> Option<
     let is_fenced = match shard.fencing.as_deref()? {
         "possible" => true,
         "unknown" => {
-            survey.refused.contains(&master.address) || is_replaced(master, status, &survey.probes)
+            survey.vacant.contains(&master.address) || is_replaced(master, status, &survey.probes)
         }
         _ => false,
     };

@@ -157,6 +157,18 @@ pub struct Unreachable {
     pub error: String,
 }
 
+/// The error for a server that has replied, and is not the node that had its address.
+#[derive(Debug)]
+struct Stranger(String);
+
+impl std::fmt::Display for Stranger {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+impl std::error::Error for Stranger {}
+
 /// A snapshot of the cluster's state.
 #[derive(Debug, Default)]
 pub(super) struct Survey {
@@ -166,8 +178,8 @@ pub(super) struct Survey {
     pub(super) status: Option<Status>,
     /// Probe results by address. Unreachable addresses are absent.
     pub(super) probes: BTreeMap<String, Probe>,
-    /// The addresses of unreachable nodes and failed masters at which nothing listens.
-    pub(super) refused: BTreeSet<String>,
+    /// The loopback addresses of unreachable nodes and failed masters at which nothing listens.
+    pub(super) vacant: BTreeSet<String>,
     /// The addresses at which a server has replied, but without this cluster's topology.
     pub(super) strangers: BTreeSet<String>,
 }
@@ -186,9 +198,9 @@ impl Survey {
         let masters = down.filter_map(|shard| shard.members.first()).map(|node| &node.address);
         let unreachable = survey.unreachable.iter().map(|node| &node.address);
         let suspects: Vec<String> = masters.chain(unreachable).cloned().collect();
-        let is_refused = in_parallel(&suspects, is_refused);
-        survey.refused =
-            suspects.into_iter().zip(is_refused).filter(|it| it.1).map(|it| it.0).collect();
+        let is_vacant = in_parallel(&suspects, is_vacant);
+        survey.vacant =
+            suspects.into_iter().zip(is_vacant).filter(|it| it.1).map(|it| it.0).collect();
         survey
     }
 
@@ -205,7 +217,9 @@ impl Survey {
                     // The address may have gone to a node of another cluster.
                     let related = topologies.nodes.iter().any(|node| ids.contains(&node.id));
                     let is_seed = access.seeds().contains(&address);
-                    ensure!(related || is_seed, "{address} is not a node of this cluster any more");
+                    let stranger =
+                        || Stranger(format!("{address} is not a node of this cluster any more"));
+                    ensure!(related || is_seed, stranger());
                     Ok(topologies)
                 });
                 match reply {
@@ -216,7 +230,7 @@ impl Survey {
                         survey.topologies.push((address, topologies));
                     }
                     Err(error) => {
-                        if !error.is::<ClientError>() {
+                        if error.is::<Stranger>() {
                             survey.strangers.insert(address.clone());
                         }
                         let error = format!("{error:#}");
@@ -230,7 +244,7 @@ impl Survey {
 
     /// Whether the node that had this address is known to be gone.
     pub(super) fn is_vacated(&self, address: &str) -> bool {
-        self.refused.contains(address) || self.strangers.contains(address)
+        self.vacant.contains(address) || self.strangers.contains(address)
     }
 
     pub(super) fn has_quorum(&self) -> bool {
@@ -262,11 +276,13 @@ impl Survey {
     }
 }
 
-/// Whether the machine at this address replies that nothing listens on the port.
-fn is_refused(address: &str) -> bool {
+/// Whether this is a loopback address at which nothing listens. A refusal from any other address
+/// may come from a firewall.
+fn is_vacant(address: &str) -> bool {
     let is_refused = |address: &SocketAddr| {
-        let connected = TcpStream::connect_timeout(address, PROBE_TIMEOUT);
-        connected.is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused)
+        address.ip().is_loopback()
+            && TcpStream::connect_timeout(address, PROBE_TIMEOUT)
+                .is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused)
     };
     let resolved: Vec<SocketAddr> = address.to_socket_addrs().into_iter().flatten().collect();
     !resolved.is_empty() && resolved.iter().all(is_refused)
@@ -316,7 +332,7 @@ pub fn call(client: &mut Client, words: &[&str]) -> anyhow::Result<Value> {
 pub(super) fn stored(access: &Access, address: &str) -> anyhow::Result<StoredTopology> {
     let mut client = connect(access, address)?;
     let reply = call(&mut client, &["SLOTWARD", "TOPOLOGY"])?;
-    let json = reply.as_bytes().with_context(|| format!("{address} has no topology"))?;
+    let json = reply.as_bytes().ok_or_else(|| Stranger(format!("{address} has no topology")))?;
     let stored: StoredTopology = serde_json::from_slice(json)
         .with_context(|| format!("the topology of {address} cannot be read"))?;
     if !stored.quorum
@@ -324,7 +340,7 @@ pub(super) fn stored(access: &Access, address: &str) -> anyhow::Result<StoredTop
         && let Err(ClientError::ErrorReply(_, text)) = client.call(&["SLOTWARD", "STATUS"])
         && KnownError::NoSentinels.matches(&text)
     {
-        bail!("{address} has no sentinels");
+        bail!(Stranger(format!("{address} has no sentinels")));
     }
     Ok(stored)
 }

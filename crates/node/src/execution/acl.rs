@@ -344,11 +344,10 @@ impl NodeCall<'_> {
                 "NOPERM Only masteruser and unrestricted users may act as another user",
             ));
         }
-        self.node
-            .acl
-            .account(name)
-            .map(Some)
-            .ok_or(CmdError::text("ERR The user does not exist on this node"))
+        let acl = &self.node.acl;
+        let account =
+            if name == &*acl.pusher.name { Some(acl.pusher.clone()) } else { acl.account(name) };
+        account.map(Some).ok_or(CmdError::text("ERR The user does not exist on this node"))
     }
 
     /// Inter-node requests can reach any key, so only `masteruser` and users with access to all

@@ -10,6 +10,7 @@ use slotward_keyspace::DbIndex;
 use slotward_node_base::platform::clock;
 use slotward_node_base::platform::stream::Stream;
 use slotward_node_base::platform::working_memory::WorkingMemory;
+use slotward_node_base::services::acl;
 use slotward_node_base::services::clients::{Client, mark};
 use slotward_node_base::services::proxy::Endpoint;
 use slotward_proxy::{Rejection, Segment, SegmentReplies, Target};
@@ -257,14 +258,12 @@ impl<'w> Forwarder<'w> {
         Some(reply.into_buffer())
     }
 
-    /// Runs the command that undoes a pop. A consumer may not be allowed to push, but the node is.
+    /// Runs the command that undoes a pop. A consumer may not be allowed to push.
     async fn put_back(mut self, session: &mut Session, undo: Args<'_>) {
         self.block = None;
         let mut reply = self.run_one(session, undo).await;
         if reply.starts_with(b"-NOPERM") {
-            let masteruser = self.worker.node.live.load().settings.masteruser.clone();
-            let user = if masteruser.is_empty() { &b"default"[..] } else { &masteruser[..] };
-            self.options = Rc::new(LinkOptions { user: user.into(), ..*self.options });
+            self.options = Rc::new(LinkOptions { user: acl::PUSHER.into(), ..*self.options });
             reply = self.run_one(session, undo).await;
         }
         if let Some(error) = reply.strip_prefix(b"-") {

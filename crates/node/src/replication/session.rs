@@ -115,6 +115,7 @@ pub async fn serve(detached: Rc<DetachedConnection>, request: SyncRequest) {
         request,
         input: Input { buffer: detached.unread.clone(), decoder: CommandDecoder::default() },
         has_acked: false,
+        lacks_aof_since: None,
         reports_indexing: false,
         ack_requested: None,
         send_rate: SendRate::new(Instant::now()),
@@ -167,6 +168,7 @@ struct Session {
     input: Input,
     /// Whether the replica has acknowledged anything on this link.
     has_acked: bool,
+    lacks_aof_since: Option<Instant>,
     /// An `INDEXING` report precedes the next acknowledgement.
     reports_indexing: bool,
     /// The offset and time of the last acknowledgement request, if clients wait for it.
@@ -704,6 +706,20 @@ impl Session {
         self.parse_input()
     }
 
+    /// Logs why in-sync writes time out. A replica's first AOF may take a moment.
+    fn report_missing_aof(&mut self, is_missing: bool) {
+        const INTERVAL: Duration = Duration::from_secs(10);
+        if !is_missing {
+            self.lacks_aof_since = None;
+        } else if self.lacks_aof_since.get_or_insert_with(Instant::now).elapsed() >= INTERVAL {
+            self.lacks_aof_since = None;
+            tracing::warn!(
+                replica = %self.replica.ip,
+                "the shard has insync-durable, and this replica has no AOF: in-sync writes time out until it has one"
+            );
+        }
+    }
+
     fn parse_input(&mut self) -> Result<(), SessionError> {
         let mut buffer = std::mem::take(&mut self.input.buffer);
         let mut at = 0;
@@ -771,6 +787,7 @@ impl Session {
         let epoch = member.epoch;
         let from = slotward_topology::Member { node: member.node, incarnation: member.incarnation };
         let needs_fsync = self.node.live.load().is_in_sync_durable;
+        self.report_missing_aof(needs_fsync && durable.is_none());
         // If only fsynced bytes count, a replica without an AOF confirms nothing.
         let effective_offset = if needs_fsync { durable.unwrap_or(ReplOffset(0)) } else { offset };
         let end = self.node.replication.offset();

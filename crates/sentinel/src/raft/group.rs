@@ -428,7 +428,9 @@ fn watch_status(raft: &Raft, log: LogStore, failure: Failure) -> watch::Receiver
             });
             if let Ok(Err(_)) = timeout(STATUS_INTERVAL, metrics.changed()).await {
                 // A panic publishes no final metrics.
-                if let Err(fatal) = raft.is_initialized().await
+                let is_explained = metrics.borrow_watched().running_state.is_err();
+                if !is_explained
+                    && let Err(fatal) = raft.is_initialized().await
                     && !matches!(fatal, Fatal::Stopped)
                 {
                     failure.report(format!("fatal Raft error: {fatal}"));

@@ -179,6 +179,11 @@ fn a_rebuild_promises_nothing_about_nodes_that_did_not_reply() {
     survey.topologies = vec![stored("x:1", 9, false, false)];
     assert!(plan(&survey).steps[0].loses.contains("No keys are lost."));
     survey.unreachable.push(Unreachable { address: "a:1".to_owned(), error: String::new() });
+    assert_eq!(
+        plan(&survey).unfenced,
+        ["a:1"],
+        "it may be cut off with a majority of the sentinels"
+    );
     let loses = &plan(&survey).steps[0].loses;
     assert!(loses.contains("(a:1)") && !loses.contains("No keys are lost"), "{loses}");
 }

@@ -109,6 +109,10 @@ pub struct CachedPermissions {
     pub grants: Option<Arc<Grants>>,
 }
 
+/// The internal user that puts back what was popped for a client that has left a proxy port. No
+/// other user's name can contain a space.
+pub const PUSHER: &[u8] = b"(proxy pusher)";
+
 /// A node's users and ACL log.
 #[derive(Debug)]
 pub struct Acl {
@@ -117,6 +121,8 @@ pub struct Acl {
     pub default: Arc<Account>,
     /// The internal superuser, used to apply the master's replication stream.
     superuser: Arc<Account>,
+    /// The account named [`PUSHER`].
+    pub pusher: Arc<Account>,
     /// `ACL LOG`.
     pub log: Mutex<Log>,
     /// Denials, in the order of [`REASONS`].
@@ -165,6 +171,10 @@ impl Acl {
             default: accounts[DEFAULT_USER].clone(),
             accounts: RwLock::new(accounts),
             superuser: Account::new(b"(superuser)", User::unlimited(registry)),
+            pusher: Account::new(
+                PUSHER,
+                User::with_all_keys(registry, &["+lpush", "+rpush", "+zadd"]),
+            ),
             log: Mutex::default(),
             denial_count: Default::default(),
             change_lock: Mutex::default(),

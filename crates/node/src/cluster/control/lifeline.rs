@@ -36,15 +36,18 @@ impl Lifeline {
         me: Member,
     ) {
         loop {
-            let delay = match timeout(OPEN_TIMEOUT, open(endpoint, connector, me)).await {
+            match timeout(OPEN_TIMEOUT, open(endpoint, connector, me)).await {
                 Ok(Ok(call)) => {
-                    self.accepted = Some(call);
-                    RENEWAL_INTERVAL
+                    // No message follows, so this returns early only if the connection breaks.
+                    let _ended =
+                        timeout(RENEWAL_INTERVAL, self.accepted.insert(call).message()).await;
                 }
-                Ok(Err(status)) if status.code() == Code::Unimplemented => RENEWAL_INTERVAL,
-                Ok(Err(_)) | Err(_) => RETRY_INTERVAL,
-            };
-            sleep(delay).await;
+                Ok(Err(status)) if status.code() == Code::Unimplemented => {
+                    sleep(RENEWAL_INTERVAL).await
+                }
+                Ok(Err(_)) | Err(_) => {}
+            }
+            sleep(RETRY_INTERVAL).await;
         }
     }
 }

@@ -39,7 +39,7 @@ impl Deposed {
                 // Older sentinels do not say.
                 None | Some("possible") => return Ok(FailoverMode::Takeover),
                 // Sentinels that have started since the crash have not seen it.
-                Some("unknown") if slotward_net::is_refused(host, *port, PROBE_TIMEOUT).await => {
+                Some("unknown") if slotward_net::is_vacant(host, *port, PROBE_TIMEOUT).await => {
                     return Ok(FailoverMode::UnfencedTakeover);
                 }
                 Some(_) if Instant::now() < deadline => sleep(POLL_INTERVAL).await,
