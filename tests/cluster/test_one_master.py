@@ -7,7 +7,7 @@ import pytest
 import redis
 
 from support import harness, switchboard
-from support.harness import eventually, run_binary
+from support.harness import eventually
 from support.recovery import report
 from support.resp import Connection
 from support.shards import in_sync_replicas, pair
@@ -34,13 +34,9 @@ def test_a_master_that_cannot_be_stopped_is_replaced_only_if_the_risk_is_accepte
     eventually(lambda: shard(replica)["state"] != "ok", "the silence")
     with pytest.raises(redis.ResponseError, match=r"may still serve.*ACCEPT-SPLIT-BRAIN"):
         replica.call("CLUSTER", "FAILOVER", "TAKEOVER")
-    recover = ("cluster", "recover", "--yes", "--cluster", replica.address)
-    status, _, errors = run_binary(*recover)
-    assert status != 0 and "--accept-split-brain" in errors
     assert replica.call("ROLE")[0] != "master"
-    status, _, errors = run_binary(*recover, "--accept-split-brain")
-    assert status == 0, errors
-    assert replica.call("SET", "key", 1)
+    replica.call("SLOTWARD", "TAKEOVER", "ACCEPT-SPLIT-BRAIN")
+    eventually(lambda: replica.call("SET", "key", 1), "the takeover")
 
 
 @pytest.mark.real_timing

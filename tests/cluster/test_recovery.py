@@ -112,6 +112,19 @@ def test_every_section_with_commands_is_run():
     assert len(PAGE) == sum(language == "sh" for _, language, _ in blocks("recovery"))
 
 
+@pytest.mark.real_timing
+def test_a_frozen_master_is_replaced_only_if_a_split_brain_is_accepted(groups, folder):
+    group = groups(harness.PlainGroup(folder, nodes=2, sentinel_count=1)).start()
+    master, replica = shard_of(group, group.wait_settled())
+    replica.stop()
+    eventually(lambda: not members(master)[replica.address]["promotable"], "the replica to leave the in-sync set")
+    master.signal(signal.SIGSTOP)
+    replica.start()
+    eventually(lambda: report(replica)["shards"][0]["fencing"] == "impossible", "the master to fall silent")
+    assert "add --accept-split-brain" in follow("A stale replica", replica, status=1)
+    assert "All shards serve." in follow("Split brain", replica)
+
+
 @pytest.mark.parametrize("form", ["cluster", "plain"])
 def test_a_stale_replica_is_promoted_and_the_lost_writes_are_replayed(form, groups, folder, request):
     if form == "cluster":

@@ -8,6 +8,8 @@
 //! `cargo xtask sim --raft N` runs N seeds, and `--raft N FIRST` starts at another seed. A single
 //! seed prints the sentinels' logs.
 
+#![allow(clippy::print_stdout, reason = "the test runner shows it, and a parent process reads it")]
+
 mod checks;
 mod disk;
 mod faults;
