@@ -281,6 +281,31 @@ fn a_takeover_promotes_a_replica_outside_the_in_sync_set() {
 }
 
 #[test]
+fn restarted_sentinels_keep_a_master_that_reconnects_just_after_its_replica() {
+    for seed in 0..10 {
+        let (mut world, master) = start_shard(seed, 2);
+        let nodes: Vec<_> = world.nodes().collect();
+        for sentinel in world.sentinels() {
+            world.kill(sentinel);
+            world.run_for(50);
+            nodes.iter().for_each(|&node| world.partition(node, sentinel));
+        }
+        world.sentinels().for_each(|sentinel| world.start(sentinel));
+        world.run_for(3_000);
+        let replica = *nodes.iter().find(|node| **node != master).expect("a replica");
+        for node in [replica, master] {
+            for sentinel in world.sentinels() {
+                world.restore_link(node, sentinel);
+                world.restore_link(sentinel, node);
+            }
+            world.run_for(300);
+        }
+        assert_converges(&mut world);
+        assert_eq!(world.master(0), Some(master), "seed {seed}");
+    }
+}
+
+#[test]
 fn a_clone_is_refused_only_while_the_original_runs() {
     let (mut world, master) = start_shard(1, 2);
     assert!(world.refuses_clone_of(master));

@@ -741,8 +741,16 @@ impl Failover {
         Decision::Commit(best.from, basis)
     }
 
-    /// Whether every reachable member has replied. An objectively down master is not waited for.
+    /// Whether every reachable member has replied. An objectively down master is waited for only if
+    /// it may be reconnecting to sentinels that have restarted. Replacing it would lose writes.
     fn all_replied(&self, now: Millis, view: &LeaderView<'_>, shard: &Shard) -> bool {
+        let master = view.nodes.get(&shard.master.node);
+        let is_unheard = master.is_none_or(|watched| watched.heartbeat.is_none())
+            && view.member_of(shard.master.node) == Some(shard.master)
+            && view.count_votes(shard, |vote| vote.gone) == 0;
+        if is_unheard && !self.replies.contains_key(&shard.master.node) {
+            return false;
+        }
         let down = view.is_down(shard).then_some(shard.master);
         shard.members.iter().all(|&node| {
             if down.is_some_and(|master| view.member_of(node) == Some(master)) {
