@@ -664,11 +664,11 @@ settings! {
     /// Maximum seconds since a replica's last ack for `min-replicas-to-write`; 0 disables the check.
     min_replicas_max_lag: u64 = "min-replicas-max-lag", "10" =>
         row(Int(0, INT)).alias(&["min-slaves-max-lag"]);
-    /// Reply to a write immediately (`async`), or once all in-sync replicas have it (`insync`). Applies to the shard.
+    /// Reply to a write at once (`async`), or once all in-sync replicas have it (`insync`). Per shard.
     write_acks: &'static str = "write-acks", "async" => row(Choice(&["async", "insync"]));
     /// Timeout for `insync` acks in milliseconds; the client then gets an unknown-outcome error.
     insync_timeout: u64 = "insync-timeout", "5000" => row(Int(1, INT));
-    /// Count only writes fsynced by replicas; all nodes need `appendonly` and `appendfsync always`. Applies to the shard.
+    /// Count only writes fsynced by replicas. Needs `appendonly` and `appendfsync always`. Per shard.
     insync_durable: bool = "insync-durable", "no" => row(Bool);
     /// Behavior when a replicated command fails.
     propagation_error_behavior: &'static str = "propagation-error-behavior", "ignore" =>
@@ -783,7 +783,7 @@ settings! {
     slot_migration_bytes_per_second: u64 = "slot-migration-bytes-per-second", "0" => row(Memory(0, MAX));
     /// Whether a master without an AOF saves a snapshot before slots that move to it are committed.
     slot_migration_save: bool = "slot-migration-save", "yes" => row(Bool);
-    /// Whether a replica outside the in-sync set is promoted if no member is left. For caches. Applies to the shard.
+    /// Promote a replica outside the in-sync set if no member is left. For caches. Per shard.
     stale_replica_failover: bool = "stale-replica-failover", "no" => row(Bool);
     /// File with the keys for encryption at rest (docs/operate/encryption.md); empty disables it.
     encryption_key_file: String = "encryption-key-file", "" => row(Text).per_node();

@@ -25,6 +25,8 @@
 //!     "slots": [[first, last], ...], "slots_count",
 //!     "importing": [slot, ...],  slots that arrive key by key
 //!     "master": node id, "promotable_version",
+//!     "fencing": "possible" | "unknown" | "impossible",   of the master, for a forced promotion
+//!     "settings": {"write-acks", "insync-durable": bool, "stale-replica-failover": bool},
 //!     "takeovers": [ {"epoch", "from": node id, "to": node id,
 //!                     "taken", "end",   the old master's writes between these offsets are lost
 //!                     "lost_bytes",     their difference

@@ -444,7 +444,8 @@ fn status_json() {
             "member-auth",
             "regions",
             "active-active",
-            "active-active-v2"
+            "active-active-v2",
+            "shard-settings"
           ],
           "group": "00000000000000000000000000000007",
           "leader": "10.0.0.9:26371",
@@ -486,6 +487,7 @@ fn status_json() {
           "shards": [
             {
               "epoch": 3,
+              "fencing": null,
               "id": 1,
               "importing": [],
               "master": "0101010101010101010101010101010101010101",
@@ -505,7 +507,8 @@ fn status_json() {
                     "member-auth",
                     "regions",
                     "active-active",
-                    "active-active-v2"
+                    "active-active-v2",
+                    "shard-settings"
                   ],
                   "history_epoch": 3,
                   "id": "0101010101010101010101010101010101010101",
@@ -542,7 +545,8 @@ fn status_json() {
                     "member-auth",
                     "regions",
                     "active-active",
-                    "active-active-v2"
+                    "active-active-v2",
+                    "shard-settings"
                   ],
                   "history_epoch": 3,
                   "id": "0202020202020202020202020202020202020202",
@@ -568,6 +572,11 @@ fn status_json() {
               "name": "mymaster",
               "promotable_version": 2,
               "served": true,
+              "settings": {
+                "insync-durable": false,
+                "stale-replica-failover": false,
+                "write-acks": "async"
+              },
               "slots": [],
               "slots_count": 0,
               "state": "ok",
