@@ -75,6 +75,17 @@ impl LeaderView<'_> {
         self.count_votes(shard, |vote| !vote.hears) >= self.majority()
     }
 
+    /// Whether the master counts as down, but may only be slow to reach sentinels that have
+    /// restarted: this one has never heard from it, or some already do.
+    fn may_be_reconnecting(&self, shard: &Shard) -> bool {
+        let master = self.nodes.get(&shard.master.node);
+        let is_unheard = master.is_none_or(|watched| watched.heartbeat.is_none());
+        self.is_down(shard)
+            && (is_unheard || self.count_votes(shard, |vote| vote.hears) > 0)
+            && self.member_of(shard.master.node) == Some(shard.master)
+            && self.count_votes(shard, |vote| vote.gone) == 0
+    }
+
     /// Whether this incarnation of the node is reachable from this sentinel.
     pub(super) fn is_reachable(&self, now: Millis, member: Member) -> bool {
         let timing = &self.topology.timing;
@@ -742,13 +753,9 @@ impl Failover {
     }
 
     /// Whether every reachable member has replied. An objectively down master is waited for only if
-    /// it may be reconnecting to sentinels that have restarted. Replacing it would lose writes.
+    /// it may be reconnecting, since replacing it would lose writes.
     fn all_replied(&self, now: Millis, view: &LeaderView<'_>, shard: &Shard) -> bool {
-        let master = view.nodes.get(&shard.master.node);
-        let is_unheard = master.is_none_or(|watched| watched.heartbeat.is_none())
-            && view.member_of(shard.master.node) == Some(shard.master)
-            && view.count_votes(shard, |vote| vote.gone) == 0;
-        if is_unheard && !self.replies.contains_key(&shard.master.node) {
+        if view.may_be_reconnecting(shard) {
             return false;
         }
         let down = view.is_down(shard).then_some(shard.master);
