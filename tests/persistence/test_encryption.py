@@ -39,11 +39,16 @@ def rekey(node, *options, status=0):
     return run("cluster", "rekey", "--cluster", node.address, *options, status=status)
 
 
+def finished_files(folder):
+    """Leaves out temporary files: a kill can leave one behind, and the next start removes it."""
+    return {path: content for path, content in contents(folder).items() if path.suffix != ".tmp"}
+
+
 def refusal(process):
     """The message with which a process fails to start. Its files must not change."""
-    before, logged = contents(process.folder), len(process.log)
+    before, logged = finished_files(process.folder), len(process.log)
     assert process.start(wait=False).process.wait(harness.DEADLINE_S) == 1
-    assert contents(process.folder) == before
+    assert finished_files(process.folder) == before
     return process.log[logged:]
 
 
@@ -148,7 +153,8 @@ def test_each_file_with_a_missing_key_stops_the_start(folder, keys, tmp_path):
     node.call("SAVE")
     names = [f"slotward-users-{node.port}.acl", f"slotward-settings-{node.port}.conf"]
     eventually(lambda: all((node.folder / name).exists() for name in names), "the caches")
-    old_id, old_files = re.search(r"key_id:(\w+)", node.text("INFO", "encryption"))[1], contents(group.folder)
+    old_id = re.search(r"key_id:(\w+)", node.text("INFO", "encryption"))[1]
+    old_files = finished_files(group.folder)
     keys.put_first(new_key())
     assert "must name a data node" in rekey(group.sentinels[0], status=1)
     assert "2 of 2 members" in rekey(node)

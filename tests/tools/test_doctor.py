@@ -88,6 +88,7 @@ def test_the_doctor_finds_what_is_wrong_and_nothing_else(spread, folder):
     (second.folder / "dump.rdb" / "in the way").mkdir(parents=True)
     second.call("BGSAVE")
     eventually(lambda: second.info("persistence")["rdb_last_bgsave_status"] == "err", "a failed snapshot")
+    eventually(lambda: second.info("persistence")["slotward_disk_status"] != "ok", "the next disk check")
     # The cluster.
     slot, other = (int(first.call("CLUSTER", "KEYSLOT", key)) for key in ("x", "y"))
     owners = {slot: spread.master_of("x"), other: spread.master_of("y")}
