@@ -159,15 +159,15 @@ pub struct Unreachable {
 
 /// The error for a server that has replied, and is not the node that had its address.
 #[derive(Debug)]
-struct Stranger(String);
+struct ForeignNode(String);
 
-impl std::fmt::Display for Stranger {
+impl std::fmt::Display for ForeignNode {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(&self.0)
     }
 }
 
-impl std::error::Error for Stranger {}
+impl std::error::Error for ForeignNode {}
 
 /// A snapshot of the cluster's state.
 #[derive(Debug, Default)]
@@ -181,7 +181,7 @@ pub(super) struct Survey {
     /// The loopback addresses of unreachable nodes and failed masters at which nothing listens.
     pub(super) vacant: BTreeSet<String>,
     /// The addresses at which a server has replied, but without this cluster's topology.
-    pub(super) strangers: BTreeSet<String>,
+    pub(super) foreign: BTreeSet<String>,
 }
 
 impl Survey {
@@ -217,9 +217,9 @@ impl Survey {
                     // The address may have gone to a node of another cluster.
                     let related = topologies.nodes.iter().any(|node| ids.contains(&node.id));
                     let is_seed = access.seeds().contains(&address);
-                    let stranger =
-                        || Stranger(format!("{address} is not a node of this cluster any more"));
-                    ensure!(related || is_seed, stranger());
+                    let foreign =
+                        || ForeignNode(format!("{address} is not a node of this cluster any more"));
+                    ensure!(related || is_seed, foreign());
                     Ok(topologies)
                 });
                 match reply {
@@ -230,8 +230,8 @@ impl Survey {
                         survey.topologies.push((address, topologies));
                     }
                     Err(error) => {
-                        if error.is::<Stranger>() {
-                            survey.strangers.insert(address.clone());
+                        if error.is::<ForeignNode>() {
+                            survey.foreign.insert(address.clone());
                         }
                         let error = format!("{error:#}");
                         survey.unreachable.push(Unreachable { address, error });
@@ -244,7 +244,7 @@ impl Survey {
 
     /// Whether the node that had this address is known to be gone.
     pub(super) fn is_vacated(&self, address: &str) -> bool {
-        self.vacant.contains(address) || self.strangers.contains(address)
+        self.vacant.contains(address) || self.foreign.contains(address)
     }
 
     pub(super) fn has_quorum(&self) -> bool {
@@ -332,7 +332,7 @@ pub fn call(client: &mut Client, words: &[&str]) -> anyhow::Result<Value> {
 pub(super) fn stored(access: &Access, address: &str) -> anyhow::Result<StoredTopology> {
     let mut client = connect(access, address)?;
     let reply = call(&mut client, &["SLOTWARD", "TOPOLOGY"])?;
-    let json = reply.as_bytes().ok_or_else(|| Stranger(format!("{address} has no topology")))?;
+    let json = reply.as_bytes().ok_or_else(|| ForeignNode(format!("{address} has no topology")))?;
     let stored: StoredTopology = serde_json::from_slice(json)
         .with_context(|| format!("the topology of {address} cannot be read"))?;
     if !stored.quorum
@@ -340,7 +340,7 @@ pub(super) fn stored(access: &Access, address: &str) -> anyhow::Result<StoredTop
         && let Err(ClientError::ErrorReply(_, text)) = client.call(&["SLOTWARD", "STATUS"])
         && KnownError::NoSentinels.matches(&text)
     {
-        bail!(Stranger(format!("{address} has no sentinels")));
+        bail!(ForeignNode(format!("{address} has no sentinels")));
     }
     Ok(stored)
 }
