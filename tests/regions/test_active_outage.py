@@ -1,5 +1,6 @@
 """A region keeps serving while another is unreachable, with a bound on its metadata."""
 
+import signal
 import time
 
 from support.active import active_regions, drive, settle, wait_merge_version
@@ -58,7 +59,12 @@ def test_a_cache_serves_while_one_of_three_regions_is_lost(folder):
             drive(east, [("DEL", "deleted")])
             eventually(lambda: east.infos("stable_age_ms")[0] > 5100, "the outage to last")
             # Unlike a region that is alone, east sends these keys, so their evictions leave tombstones.
-            flood(east, lambda name: [("SET", name, 1)])
+            # It keeps those for west at first, which has stalled but still counts as keeping up.
+            west.nodes[0].signal(signal.SIGSTOP)
+            try:
+                flood(east, lambda name: [("SET", name, 1)])
+            finally:
+                west.nodes[0].signal(signal.SIGCONT)
             drive(east, [("SET", "last", 1)])
             eventually(lambda: west.call("GET", "last"), "the remaining regions to exchange writes")
             assert east.nodes[0].call("DBSIZE") > 1000
@@ -67,7 +73,8 @@ def test_a_cache_serves_while_one_of_three_regions_is_lost(folder):
 
 
 def test_a_survivor_that_has_restarted_frees_its_expired_keys(folder):
-    with active_regions(folder, (0, 0), options=("--maxmemory", "200mb")) as (east, west):
+    # With a higher limit, the allowance would grow.
+    with active_regions(folder, (0, 0), options=("--maxmemory", "128mb")) as (east, west):
         wait_merge_version([east, west])
         node = east.nodes[0]
         with disconnected(east, west):

@@ -25,6 +25,15 @@ const DISPLACING_INTERVAL: Duration = Duration::from_secs(1);
 /// The tombstones that a region lacks are kept for it if it lags by no more than this.
 const LAG_MS_MAX: i64 = 2000;
 
+/// The tombstones that a sweep drops.
+#[derive(Clone, Copy)]
+enum Scope {
+    /// Spares those that are still on their way to a region that keeps up.
+    Received,
+    /// That region then gets all keys of the slots, like one that was unreachable.
+    All,
+}
+
 impl Session {
     pub(super) async fn keep_pruning(&self) {
         let active = &self.node.regions.active;
@@ -39,7 +48,11 @@ impl Session {
             let is_outdated = left > KEPT_PARTS * part && swept_at.elapsed() > DISPLACING_INTERVAL;
             if is_outdated || (is_needed && bytes > left.max(KEPT_PARTS * part) + part) {
                 let _turn = self.pruning.lock().await;
-                left = self.sweep().await;
+                left = self.sweep(Scope::Received).await;
+                // Tombstones must not displace data, even for a region that has only just fallen behind.
+                if left > KEPT_PARTS * part {
+                    left = self.sweep(Scope::All).await;
+                }
                 swept_at = Instant::now();
             }
             // Only a sweep frees what an eviction leaves behind. A cache that evicted for metadata as it
@@ -55,13 +68,13 @@ impl Session {
     }
 
     /// Returns the bytes that it has left. They exclude later writes to the slots that it has passed.
-    async fn sweep(&self) -> u64 {
+    async fn sweep(&self, scope: Scope) -> u64 {
         let owned: Vec<Slot> = self.owned_slots().slots().collect();
         let bytes_of = |slot: &Slot| self.metadata().read(*slot, SlotState::bytes);
         let mut left = 0;
         for chunk in owned.chunks(SLOTS_PER_NOTE) {
             let slots = SlotRanges::from_iter(chunk.iter().copied());
-            let Pruning { until: end, known } = self.pruning(&slots);
+            let Pruning { until: end, known } = self.pruning(&slots, scope);
             loop {
                 let until = end.min(self.metadata().pruning_horizon(&slots, RECORDS_PER_SLOT));
                 {
@@ -83,15 +96,18 @@ impl Session {
         left
     }
 
-    /// Spares the tombstones that are still on their way to a region that keeps up.
-    fn pruning(&self, slots: &SlotRanges) -> Pruning {
+    fn pruning(&self, slots: &SlotRanges, scope: Scope) -> Pruning {
         let now = self.now();
         let own = self.identity.region;
         let mut known: Vec<(RegionId, Vector)> =
             self.peers.iter().map(|it| (it.id, it.receiver.borrow().known_writes(slots))).collect();
         known.retain(|(_, writes)| now.millis().0 - writes[own].millis().0 <= LAG_MS_MAX);
         let current: Vec<RegionId> = known.iter().map(|(id, _)| *id).chain([own]).collect();
-        let until = known.iter().map(|(_, writes)| writes.earliest(&current)).min();
-        Pruning { until: until.unwrap_or(now), known }
+        let received = known.iter().map(|(_, writes)| writes.earliest(&current)).min();
+        let until = match scope {
+            Scope::Received => received.unwrap_or(now),
+            Scope::All => now,
+        };
+        Pruning { until, known }
     }
 }
