@@ -55,7 +55,7 @@ def test_a_log_file_that_was_moved_is_begun_anew_and_sighup_ends_nothing(start, 
     assert process.client().ping() and "SIGHUP" not in (process.folder / "log.1").read_text()
 
 
-def ask_many(port, count):
+def subscribe_many(port, count):
     """How many of so many connections at once are served, and how many are refused; nobody may wait in vain."""
     clients = []
     served = refused = 0
@@ -63,8 +63,8 @@ def ask_many(port, count):
         for _ in range(count):
             clients.append(socket.create_connection((HOST, port), 30))
             try:
-                clients[-1].sendall(b"PING\r\n")
-                served += clients[-1].recv(100).startswith(b"+PONG")
+                clients[-1].sendall(b"SUBSCRIBE news\r\n")
+                served += clients[-1].recv(100).startswith(b"*3")
             except ConnectionError:
                 pass
         refused = count - served
@@ -77,7 +77,7 @@ def ask_many(port, count):
 @pytest.mark.parametrize("role, files", [("server", 200), ("server", 64), ("sentinel", 200), ("sentinel", 80)])
 def test_who_finds_no_descriptor_left_is_refused_at_once(start, role, files):
     process = start(role, before=["prlimit", f"--nofile={files}:{files}"])
-    served, refused = ask_many(process.port, files)
+    served, refused = subscribe_many(process.port, files)
     limit = int(re.search(r"Max open files +(\d+)", pathlib.Path(f"/proc/{process.pid}/limits").read_text())[1])
     if limit > files:
         pytest.skip("this process may raise its limits")

@@ -108,8 +108,6 @@ def test_keyspace_commands_cover_all_shards(cluster, client):
     ("MULTI; SET a 1; FLUSHALL; EXEC", "EXECABORT"),
     ("MULTI; SET a 1; SELECT 1; EXEC", "SELECT cannot share"),
     ("EVAL redis.call('FLUSHDB') 0", "involves all shards"),
-    ("CLIENT TRACKING ON", "CLIENT TRACKING is not supported"),
-    ("PSUBSCRIBE __keyevent@0__:*", "Keyspace notifications"),
     ("SYNC", "SYNC is not supported"),
     ("SLOTWARD RESUME x y 0 0", "not supported"),
     ("CLUSTER SLOTS", "cluster support disabled"),

@@ -24,10 +24,6 @@ REFUSALS = {
     "time series in active regions": Refusal(
         "Time series and [some other types and commands](active-active-data.md#merge-rules)", "Active regions",
         "The command fails", "not supported with active-active replication"),
-    "tracking on a proxy port": Refusal(
-        "Client-side caching", "A cluster's [proxy ports](proxy.md)", "`CLIENT TRACKING` fails", "proxy"),
-    "notifications on a proxy port": Refusal(
-        "Keyspace notifications", "A cluster's [proxy ports](proxy.md)", "`SUBSCRIBE` fails", "proxy"),
     "shard channels on a proxy port": Refusal(
         "Sharded Pub/Sub", "A cluster's [proxy ports](proxy.md)", "`SSUBSCRIBE` fails", "proxy"),
 }

@@ -43,8 +43,7 @@ class ApplicationClient(client.Client):
         return Subscribers(channel, summarize, self.errors)
 
     def notifying_ports(self):
-        """Each node reports only its own keys."""
-        return [node.port for site in self.deployment.possible_primaries() for node in site.nodes]
+        return self.deployment.notifying_ports()
 
 
 class Deployment:
@@ -123,6 +122,10 @@ class Deployment:
     def ports(self, _is_remote):
         return self.primary.slot_owners()
 
+    def notifying_ports(self):
+        """{name: port} of the listeners that together hear of all keys. Each node reports only its own."""
+        return {node.port: node.port for site in self.possible_primaries() for node in site.nodes}
+
     def connect(self, errors=None, is_remote=False):
         return ApplicationClient(self, is_remote, errors)
 
@@ -165,6 +168,9 @@ class Proxied(Deployment):
         masters = set(self.primary.slot_owners())
         return client.one_server(random.choice([node.proxy_port for node in self.primary.living()
                                                 if node.port in masters]))
+
+    def notifying_ports(self):
+        return {"all shards": self.primary.living()[0].proxy_port}
 
 
 class TwoRegions(Deployment):

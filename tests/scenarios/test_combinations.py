@@ -26,8 +26,6 @@ def _replies_of_nodes(start_node):
     port = harness.free_port()
     entry = start_node("--cluster-enabled", "yes", "--proxy-port", port)
     entry.proxy_port = port
-    yield "tracking on a proxy port", primary(entry).call("CLIENT", "TRACKING", "ON")
-    yield "notifications on a proxy port", primary(entry).call("SUBSCRIBE", "__keyevent@0__:expired")
     yield "shard channels on a proxy port", primary(entry).call("SSUBSCRIBE", "news")
 
 

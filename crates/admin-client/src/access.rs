@@ -282,7 +282,10 @@ impl Access {
     ) -> Result<Client, ClientError> {
         let mut client = self.connect_without_login(address, timeout)?;
         self.log_in(&mut client)?;
-        Ok(client)
+        match client.call(slotward_client::NAME_TOOL) {
+            Ok(_) | Err(ClientError::ErrorReply(..)) => Ok(client),
+            Err(error) => Err(error),
+        }
     }
 
     /// Connects to a node or a sentinel.

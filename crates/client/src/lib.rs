@@ -24,6 +24,10 @@ pub use security::Security;
 /// Default maximum reply size. Most requests sent through this client have short replies.
 const REPLY_BYTES_MAX: usize = 1 << 20;
 
+/// Names a tool's connection, so that a node at `maxclients` still runs its commands on keys. Unlike
+/// `CLIENT SETNAME`, it needs no permission. An error reply can be ignored.
+pub const NAME_TOOL: &[&str] = &["HELLO", "2", "SETNAME", "slotward-tool"];
+
 /// A connection to a server that speaks RESP.
 #[derive(Debug)]
 pub struct RespClient<S> {

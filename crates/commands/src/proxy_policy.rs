@@ -17,8 +17,6 @@ pub enum ProxyPolicy {
     Entry,
     /// Runs at the entry node, or wherever its transaction runs.
     Anywhere,
-    /// `SUBSCRIBE` and `PSUBSCRIBE`, which are refused for keyspace notifications.
-    Subscribe,
     /// `WAIT` and `WAITAOF`.
     Wait,
     /// `FT.CURSOR`, which runs at the node that has the cursor.

@@ -524,6 +524,9 @@ settings! {
     key_memory_histograms: bool = "key-memory-histograms", "no" => row(Bool).stored();
     /// Classes of keyspace events to publish.
     notify_keyspace_events: KeyspaceEvents = "notify-keyspace-events", "" => row(Text);
+    /// Whose keyspace notifications a subscriber on a cluster's client port receives.
+    notify_keyspace_scope: &'static str = "notify-keyspace-scope", "node" =>
+        row(Choice(&["node", "cluster"]));
     /// Maximum number of keys tracked for client-side caching.
     tracking_table_max_keys: u64 = "tracking-table-max-keys", "1000000" => row(Int(0, MAX));
     /// Milliseconds after which a blocked worker makes the node unhealthy; 0 disables this.

@@ -12,7 +12,7 @@ use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use slotward_system::SpareDescriptor;
+use slotward_system::{DescriptorReserve, SpareDescriptor};
 use slotward_tls::{Tls, Wire};
 use tokio::io::AsyncReadExt;
 use tokio::net::{TcpListener, TcpStream};
@@ -67,6 +67,7 @@ pub async fn serve<S: Site>(site: Arc<S>, listener: TcpListener) {
                 ));
                 connections.add(task.abort_handle(), is_streaming);
             }
+            Err(error) if DescriptorReserve::release_for(&listener, &error) => {}
             Err(error)
                 if SpareDescriptor::is_needed(&error)
                     && spare_fd.refuse(&listener, OVERLOADED_RESPONSE) > 0 => {}

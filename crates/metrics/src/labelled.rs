@@ -103,6 +103,10 @@ metrics! {
     OUTPUT_LIMIT_SECONDS = gauge(
         "redis_config_client_output_buffer_limit_overcome_seconds", LIMIT_LABELS,
         "Seconds for which a client may exceed its soft output buffer limit.");
+    USER_CONNECTIONS = gauge("slotward_user_connections", &["user"], "Connections per user.");
+    USER_COMMANDS = counter("slotward_user_commands_total", &["user"], "Commands per user.");
+    USER_CPU = counter(
+        "slotward_user_cpu_seconds_total", &["user"], "Time that workers have spent on a user's commands.");
     BUILD_INFO = gauge("slotward_build_info", &["version"], "Slotward's version as a label; always 1.");
     REPLICA_LAG = gauge(
         "slotward_replica_lag_bytes", &["replica"],

@@ -1,6 +1,6 @@
 //! The metrics of a server, from its `INFO`.
 
-use slotward_resp::info::subfield;
+use slotward_resp::info::{subfield, unescape_name};
 
 use crate::fields::FIELDS;
 use crate::info::{Info, number};
@@ -43,6 +43,7 @@ pub fn node(text: &str, now_s: f64) -> Exposition {
     databases(&info, &mut out);
     commands(&info, &mut out);
     errors(&info, &mut out);
+    users(&info, &mut out);
     output_buffer_limits(&info, &mut out);
     cluster(&info, &mut out);
     out
@@ -179,6 +180,16 @@ fn histogram(command: &str, steps: &str, micros: f64, out: &mut Exposition) {
     let buckets: Vec<(&str, f64)> =
         buckets.iter().map(|(at, count)| (at.as_str(), *count)).collect();
     out.add_distribution(&metrics::COMMANDS_LATENCIES, command, &buckets, (micros, total));
+}
+
+fn users(info: &Info<'_>, out: &mut Exposition) {
+    for (name, fields) in info.with_prefix("userstat_") {
+        let name = unescape_name(name);
+        let field = |field| subfield(fields, field).and_then(number).unwrap_or(0.0);
+        out.add(&metrics::USER_CONNECTIONS, &[&name], field("connections"));
+        out.add(&metrics::USER_COMMANDS, &[&name], field("commands"));
+        out.add(&metrics::USER_CPU, &[&name], field("usec") / 1e6);
+    }
 }
 
 fn errors(info: &Info<'_>, out: &mut Exposition) {

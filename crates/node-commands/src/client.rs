@@ -1,6 +1,5 @@
 //! `CLIENT`: inspects, configures and closes connections.
 
-use slotward_commands::ProxyPolicy;
 use slotward_commands::{Arg, CmdError, Command, CommandId, Flags, Group};
 use slotward_node::execution::blocking::{self, UnblockMode};
 use slotward_node::execution::call::{CommandResult, Handler, NodeCall, NodeCommand};
@@ -224,18 +223,17 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
             Handler::Immediate(tracking::trackinginfo),
         ),
         NodeCommand::new(
-            Command {
-                proxy: Some(ProxyPolicy::UnsupportedMode),
-                ..subcommand(
-                    "tracking",
-                    -3,
-                    NODE,
-                    "6.0.0",
-                    "Enables or disables invalidation messages for client-side caching.",
-                    TRACKING,
-                )
-            },
-            Handler::Immediate(tracking::tracking),
+            subcommand(
+                "tracking",
+                -3,
+                NODE,
+                "6.0.0",
+                "Enables or disables invalidation messages for client-side caching.",
+                TRACKING,
+            ),
+            Handler::ImmediateOrAsync(tracking::try_tracking, |call| {
+                Box::pin(tracking::tracking(call))
+            }),
         ),
         NodeCommand::new(
             subcommand(

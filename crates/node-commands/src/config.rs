@@ -123,6 +123,15 @@ async fn set(call: &mut NodeCall<'_>) -> CommandResult {
     let allow_protected = call.is_allowed(call.live.settings.enable_protected_configs);
     let workers = call.node.worker_count();
     let had_aof = !call.node.persistence.aof.is_off();
+    // A transaction cannot wait for the sentinels.
+    let notifications = match call.locked {
+        Some(_) => None,
+        None => settings::shared::take_notifications(
+            call.node,
+            call.conn.is_proxy_client(),
+            &mut pairs,
+        )?,
+    };
     let module_change = module::settings::PendingChange::begin(&mut pairs, allow_protected)
         .map_err(|text| CmdError::Other(text.into()))?;
     settings::change(call.worker, |config| {
@@ -154,6 +163,9 @@ async fn set(call: &mut NodeCall<'_>) -> CommandResult {
     }
     call.node.update_credentials();
     settings::shared::update_secrets(call.node, &call.conn.client, &pairs);
+    if let Some(value) = notifications {
+        settings::shared::share_notifications(call.node, &call.conn.client, value).await?;
+    }
     // The new monitoring settings already apply to this command.
     call.log_thresholds.set(call.node.observe.thresholds(call.node.live.load().log_thresholds));
     // A transaction would hold its slots meanwhile.
@@ -167,6 +179,8 @@ async fn set(call: &mut NodeCall<'_>) -> CommandResult {
 fn resetstat(call: &mut NodeCall<'_>) -> CommandResult {
     call.node.stats.reset();
     call.node.network.proxy.reset_stats();
+    call.node.clients.settle_usage();
+    call.node.acl.accounts().iter().for_each(|account| account.usage.reset());
     call.node.housekeeping.lazy_free.reset();
     call.node.replication.counters().reset();
     call.node.observe.slot_costs.reset(|_| true);

@@ -193,6 +193,12 @@ const SECTIONS: &[Section] = &[
         body: Body::Lines(error_stats),
     },
     Section {
+        name: "userstats",
+        title: "Userstats",
+        by_default: false,
+        body: Body::Lines(|info, out| crate::user_stats::write(info.node, out)),
+    },
+    Section {
         name: "latencystats",
         title: "Latencystats",
         by_default: false,
@@ -365,6 +371,7 @@ const CLIENTS: &[Field] = &[
     ("connected_clients", |info| info.clients().clients.into()),
     ("cluster_connections", |info| info.node.pubsub.links.connected().len().into()),
     ("maxclients", |info| info.live.settings.maxclients.into()),
+    ("reserved_clients", |info| info.node.clients.reserved.count().into()),
     ("client_recent_max_input_buffer", |info| info.clients().input_max.into()),
     ("client_recent_max_output_buffer", |info| info.clients().output_max.into()),
     ("blocked_clients", |info| info.clients().blocked.into()),
@@ -478,7 +485,7 @@ const MEMORY: &[Field] = &[
         if has_replicas { info.node.replica_lag_bytes() } else { 0 }.into()
     }),
     ("mem_clients_normal", |info| info.clients().memory_bytes.into()),
-    ("mem_cluster_links", |info| info.node.pubsub.links.buffer_bytes().into()),
+    ("mem_cluster_links", |info| info.node.pubsub.link_buffer_bytes().into()),
     // The AOF is written directly from the replication log.
     ("mem_aof_buffer", |_| 0.into()),
     ("mem_allocator", |info| {
@@ -682,6 +689,10 @@ const STATS: &[Field] = &[
         info.node.network.proxy.relayed_bytes.load(Ordering::Relaxed).into()
     }),
     ("proxy_links", |info| info.node.network.proxy.links.load(Ordering::Relaxed).into()),
+    ("event_feeds_sent", |info| info.node.pubsub.feeds.count().into()),
+    ("event_feeds_received", |info| info.node.network.feeds.connected.read().len().into()),
+    ("event_feeds_missing", |info| count(&info.node.network.feeds.missing_count)),
+    ("event_feed_gaps", |info| count(&info.node.network.feeds.gap_count)),
     ("acl_access_denied_auth", |info| info.node.acl.denial_count("auth").into()),
     ("acl_access_denied_cmd", |info| info.node.acl.denial_count("command").into()),
     ("acl_access_denied_key", |info| info.node.acl.denial_count("key").into()),

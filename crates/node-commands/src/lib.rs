@@ -13,6 +13,7 @@ mod debug;
 mod debug_benchmark;
 mod debug_data;
 mod debug_digest;
+mod feed;
 mod foreign_moves;
 pub mod info;
 mod info_value;
@@ -39,6 +40,7 @@ mod slot_stats;
 mod slotward;
 mod tracking;
 mod transaction;
+mod user_stats;
 
 use slotward_node::execution::call::NodeCommand;
 use slotward_node::execution::rows::{ADMIN, ANYTIME, NODE, container, db_index, help, row};

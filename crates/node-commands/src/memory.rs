@@ -194,7 +194,7 @@ fn stats(call: &mut NodeCall<'_>) -> CommandResult {
         ("replica.fullsync.buffer", Bytes(0)),
         ("clients.slaves", Bytes(if has_replicas { node.replica_lag_bytes() } else { 0 })),
         ("clients.normal", Bytes(clients)),
-        ("cluster.links", Bytes(node.pubsub.links.buffer_bytes() as u64)),
+        ("cluster.links", Bytes(node.pubsub.link_buffer_bytes() as u64)),
         // The AOF is written directly from the replication log.
         ("aof.buffer", Bytes(0)),
         ("lua.caches", Bytes(node.scripts.counts().1 as u64)),

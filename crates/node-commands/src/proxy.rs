@@ -3,6 +3,7 @@
 use slotward_commands::CmdError;
 use slotward_node::execution::call::{CommandResult, NodeCall};
 use slotward_node::execution::in_sync::WriteAcks;
+use slotward_node::execution::reserved::MAX_CLIENTS;
 use slotward_node::proxy::header::printable;
 use slotward_node::proxy::{ProxyState, SegmentState};
 use slotward_node_base::services::clients::mark;
@@ -27,6 +28,10 @@ pub(crate) fn act_as(call: &mut NodeCall<'_>) -> CommandResult {
     };
     if call.conn.client.is_forwarded() {
         return Err(CmdError::text("ERR This connection is already forwarded"));
+    }
+    // The connection carries an application's commands from here on.
+    if !call.conn.leave_reserve(call.node) {
+        return Err(CmdError::text(MAX_CLIENTS));
     }
     // A relayed client is logging in with its certificate, which a disabled user cannot do. The
     // clients of a link have logged in before.

@@ -10,8 +10,10 @@ use slotward_commands::{
 use slotward_keyspace::DbIndex;
 use slotward_node::cluster;
 use slotward_node::execution::call::{CommandResult, Handler, NodeCall, NodeCommand};
+use slotward_node::proxy::feeds;
 use slotward_node_base::services::clients::mark;
 use slotward_node_base::services::pubsub::Scope;
+use slotward_proxy::is_notification_channel;
 use slotward_resp::{OwnedArgs, encoded_len};
 use slotward_types::{glob_match, slot_of};
 
@@ -54,7 +56,6 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
     NodeCommand::new(
         Command {
             scope: AccessScope::channels(Channels::From(1)),
-            proxy: Some(ProxyPolicy::Subscribe),
             ..pubsub_row(
                 "subscribe",
                 -2,
@@ -65,7 +66,10 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
                 CHANNELS,
             )
         },
-        Handler::Immediate(subscribe),
+        Handler::ImmediateOrAsync(
+            |call| try_subscribe(call, Scope::Channel),
+            |call| Box::pin(subscribe(call, Scope::Channel)),
+        ),
     ),
     NodeCommand::new(
         pubsub_row(
@@ -82,7 +86,6 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
     NodeCommand::new(
         Command {
             scope: AccessScope::channels(Channels::Patterns(1)),
-            proxy: Some(ProxyPolicy::Subscribe),
             ..pubsub_row(
                 "psubscribe",
                 -2,
@@ -93,7 +96,10 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
                 &[Arg::pattern("pattern").multiple()],
             )
         },
-        Handler::Immediate(psubscribe),
+        Handler::ImmediateOrAsync(
+            |call| try_subscribe(call, Scope::Pattern),
+            |call| Box::pin(subscribe(call, Scope::Pattern)),
+        ),
     ),
     NodeCommand::new(
         pubsub_row(
@@ -289,16 +295,41 @@ fn remove_subscriptions(call: &mut NodeCall<'_>, scope: Scope) -> CommandResult 
     Ok(())
 }
 
-fn subscribe(call: &mut NodeCall<'_>) -> CommandResult {
-    add_subscriptions(call, Scope::Channel)
+/// The names that are new to the connection, and need the notifications of other nodes.
+fn cluster_wide_names<'a>(call: &NodeCall<'a>, scope: Scope) -> Vec<&'a [u8]> {
+    let conn = &*call.conn;
+    let names = call.argv.from(1).iter();
+    let names = names.filter(|name| conn.cluster_interest(call.node, scope, name).is_some());
+    names.filter(|name| !conn.mailbox.has_subscribed(scope, name)).collect()
+}
+
+/// Subscribes, unless that must wait for other nodes.
+fn try_subscribe(call: &mut NodeCall<'_>, scope: Scope) -> Option<CommandResult> {
+    cluster_wide_names(call, scope).is_empty().then(|| add_subscriptions(call, scope))
+}
+
+/// Confirms the subscriptions once the other nodes know of them, so that no later event is missed.
+async fn subscribe(call: &mut NodeCall<'_>, scope: Scope) -> CommandResult {
+    let names = cluster_wide_names(call, scope);
+    let before = call.conn.mailbox.names(scope);
+    add_subscriptions(call, scope)?;
+    // A transaction cannot wait.
+    if names.is_empty() || call.locked.is_some() {
+        return Ok(());
+    }
+    // A pattern such as `*` is mainly for published messages, which need no feeds.
+    let needs_feeds = names.into_iter().any(is_notification_channel);
+    let Some(refusal) = feeds::ping(call.node, None).await.filter(|_| needs_feeds) else {
+        return Ok(());
+    };
+    for name in call.conn.mailbox.names(scope).iter().filter(|name| !before.contains(name)) {
+        call.conn.unsubscribe(call.worker, scope, name);
+    }
+    Err(CmdError::Other(format!("ERR {refusal}").into()))
 }
 
 fn unsubscribe(call: &mut NodeCall<'_>) -> CommandResult {
     remove_subscriptions(call, Scope::Channel)
-}
-
-fn psubscribe(call: &mut NodeCall<'_>) -> CommandResult {
-    add_subscriptions(call, Scope::Pattern)
 }
 
 fn punsubscribe(call: &mut NodeCall<'_>) -> CommandResult {

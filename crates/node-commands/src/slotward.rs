@@ -170,11 +170,24 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
                         Arg::string("name"),
                         Arg::integer("db"),
                         Arg::integer("flags"),
+                        Arg::integer("reader").optional(),
                         Arg::string("script").optional().multiple(),
                     ],
                 )
             },
             Handler::Immediate(proxy::resume),
+        ),
+        NodeCommand::new(
+            Command {
+                flags: ADMIN.union(Flags::NO_MULTI).union(Flags::ALLOW_BUSY),
+                ..subcommand(
+                    "feed",
+                    2,
+                    "Sends notifications and invalidations for another node's clients.",
+                    &[],
+                )
+            },
+            Handler::Immediate(super::feed::feed),
         ),
         NodeCommand::new(
             subcommand("bus", 2, "Returns this node's ID and cluster bus port.", &[]),

@@ -8,6 +8,7 @@ use slotward_node::Node;
 use slotward_node::execution::call::{CommandResult, NodeCall};
 use slotward_node::execution::conn::Conn;
 use slotward_node::execution::tracking::TRACKING_FLAGS;
+use slotward_node::proxy::feeds;
 use slotward_node_base::services::clients::mark;
 use slotward_node_base::services::tracking::{Caching, OptMode};
 
@@ -128,8 +129,38 @@ impl Options {
     }
 }
 
+/// Whether the command must wait until the other nodes know of the client.
+fn involves_other_nodes(call: &NodeCall<'_>) -> bool {
+    call.conn.is_proxy_client() && call.is_word(2, "ON")
+}
+
+/// `CLIENT TRACKING`, unless it must wait.
+pub(crate) fn try_tracking(call: &mut NodeCall<'_>) -> Option<CommandResult> {
+    (!involves_other_nodes(call)).then(|| switch(call))
+}
+
 /// `CLIENT TRACKING`.
-pub(crate) fn tracking(call: &mut NodeCall<'_>) -> CommandResult {
+pub(crate) async fn tracking(call: &mut NodeCall<'_>) -> CommandResult {
+    if !involves_other_nodes(call) {
+        return switch(call);
+    }
+    if call.locked.is_some() {
+        return Err(CmdError::text(
+            "ERR CLIENT TRACKING ON involves all shards, so a transaction cannot run it on a cluster's proxy port",
+        ));
+    }
+    let was_on = call.conn.tracking.is_some();
+    switch(call)?;
+    match feeds::ping(call.node, None).await {
+        Some(refusal) if !was_on => {
+            call.conn.disable_tracking(call.node);
+            Err(CmdError::Other(format!("ERR {refusal}").into()))
+        }
+        _ => Ok(()),
+    }
+}
+
+fn switch(call: &mut NodeCall<'_>) -> CommandResult {
     let options = Options::parse(call)?;
     if call.is_word(2, "ON") {
         options.check(call.conn)?;
@@ -144,12 +175,7 @@ pub(crate) fn tracking(call: &mut NodeCall<'_>) -> CommandResult {
 }
 
 fn enable_tracking(conn: &mut Conn, node: &Node, options: Options) {
-    if conn.tracking.is_none() {
-        node.tracking.clients.fetch_add(1, Ordering::SeqCst);
-    }
     let opt_mode = options.opt_mode();
-    let state = conn.tracking.get_or_insert_default();
-    state.opt_mode = opt_mode;
     let client = &conn.client;
     client.redirect_id.store(options.redirect, Ordering::Relaxed);
     client.set_flag(TRACKING_FLAGS, false);
@@ -160,11 +186,7 @@ fn enable_tracking(conn: &mut Conn, node: &Node, options: Options) {
     if options.broadcast && prefixes.is_empty() {
         prefixes.push(Box::default());
     }
-    for prefix in prefixes {
-        node.tracking.add_prefix(client.id, &prefix);
-        state.prefixes.insert(prefix);
-    }
-    conn.receives_pushes = true;
+    conn.enable_tracking(node, prefixes).opt_mode = opt_mode;
 }
 
 /// `CLIENT CACHING`.

@@ -190,7 +190,7 @@ fn propagate_writes(
         }
     }
     for (name, class, _) in writes {
-        call.node.pubsub.notify(call.live.data.notify, (class, name), DB, key);
+        call.node.pubsub.notifier(call.live.data.notify).notify((class, name), DB, key);
     }
     call.node.tracking.flush();
 }

@@ -7,17 +7,21 @@
 //! **Invariants:** a write is sent again only if it is known not to have run. A client's commands
 //! on one slot run in order. Replies are returned in the order of the commands.
 
+mod feed;
 mod merge;
+mod order;
 mod pipeline;
 mod policy;
 mod pop;
 mod rejection;
 mod split;
 
+pub use feed::{FeedId, FeedMessage, FeedRequest, Interest, Notification, RemoteReader};
+pub use order::NotificationOrder;
 pub use pipeline::{BEGIN_TRANSACTION, LinkFailure, Pipeline, Segment, SegmentReplies, Target};
 pub use policy::{
     CROSS_SLOT, CROSS_SLOT_TRANSACTION, CURSOR_COUNTER_BITS, cursor_prefix,
-    is_notification_channel, policy_of,
+    is_notification_channel, may_match_notifications, policy_of,
 };
 pub use pop::Pop;
 pub use rejection::Rejection;

@@ -48,8 +48,17 @@ pub fn cursor_prefix(node: NodeId) -> u64 {
     u64::from(u32::from_le_bytes([bytes[0], bytes[1], bytes[2], 1])) << CURSOR_COUNTER_BITS
 }
 
-/// Whether a channel or pattern asks for keyspace notifications, which each node publishes only to
-/// its own subscribers.
+/// Whether a pattern may match the channel of a keyspace notification.
+pub fn may_match_notifications(pattern: &[u8]) -> bool {
+    let special = pattern.iter().position(|byte| b"*?[\\".contains(byte));
+    let literal = &pattern[..special.unwrap_or(pattern.len())];
+    let may_start_with = |prefix: &[u8]| {
+        literal.starts_with(prefix) || (special.is_some() && prefix.starts_with(literal))
+    };
+    may_start_with(b"__key") || may_start_with(b"__subkey")
+}
+
+/// Whether a channel or pattern is meant for keyspace notifications.
 pub fn is_notification_channel(name: &[u8]) -> bool {
     let prefixes = ["__keyspace", "__keyevent", "__key*", "__key?", "__key[", "__subkey", "__*"];
     let name = name.strip_prefix(b"*").unwrap_or(name);

@@ -16,6 +16,31 @@ pub fn subfield<'v>(value: &'v str, name: &str) -> Option<&'v str> {
     value.split(',').find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='))
 }
 
+/// Makes a user's text a part of a field's name. Bytes that could end the name or the line become
+/// `%XX`, as in a URL.
+pub fn escape_name(name: &[u8]) -> String {
+    let escape = |byte: &u8| match byte.is_ascii_graphic() && !b"%:,=#".contains(byte) {
+        true => char::from(*byte).to_string(),
+        false => format!("%{byte:02X}"),
+    };
+    name.iter().map(escape).collect()
+}
+
+/// Undoes [`escape_name`]. A name that is not UTF-8 stays escaped, so that it remains distinct.
+pub fn unescape_name(escaped: &str) -> String {
+    let unescape = || {
+        let mut parts = escaped.split('%');
+        let mut bytes = parts.next()?.as_bytes().to_vec();
+        for part in parts {
+            let (digits, rest) = part.split_at_checked(2)?;
+            bytes.push(u8::from_str_radix(digits, 16).ok()?);
+            bytes.extend_from_slice(rest.as_bytes());
+        }
+        String::from_utf8(bytes).ok()
+    };
+    unescape().unwrap_or_else(|| escaped.to_owned())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -1,10 +1,13 @@
-//! The open file limit, and rejecting connections when it is reached.
+//! The open file limit, and what happens to connections when it is reached.
 
 use std::fs::File;
 use std::io;
-use std::os::fd::AsFd;
+use std::os::fd::{AsFd, AsRawFd};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 use rustix::net::{SocketFlags, accept_with};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -30,6 +33,67 @@ pub fn raise_open_files(wanted: u64) -> u64 {
         }
     }
     current
+}
+
+/// The current open file limit.
+pub fn open_files_limit() -> u64 {
+    getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX)
+}
+
+/// Whether a listener has a connection to accept. Cheaper than a failing `accept`, which allocates a
+/// socket. Without free descriptors, `accept` fails the same way whether or not there is one.
+pub fn has_pending_connection(listener: &impl AsFd) -> bool {
+    poll(&mut [PollFd::new(listener, PollFlags::IN)], Some(&Timespec::default())) != Ok(0)
+}
+
+/// Descriptors that the process holds back for administrators and health checks.
+#[derive(Debug)]
+pub struct DescriptorReserve;
+
+static RESERVE: Mutex<Vec<File>> = Mutex::new(Vec::new());
+static IS_RESERVE_FULL: AtomicBool = AtomicBool::new(false);
+
+impl DescriptorReserve {
+    const SIZE: usize = 8;
+    /// The descriptors below the limit that ordinary clients leave to files, links and administrators.
+    const HEADROOM_MAX: u64 = 96;
+
+    /// Takes back what was released, as far as descriptors are free. Returns whether all were.
+    pub fn refill() -> bool {
+        if IS_RESERVE_FULL.load(Ordering::Relaxed) {
+            return true;
+        }
+        let mut reserve = RESERVE.lock().unwrap_or_else(PoisonError::into_inner);
+        while reserve.len() < Self::SIZE {
+            match File::open("/dev/null") {
+                Ok(file) => reserve.push(file),
+                Err(error) if SpareDescriptor::is_needed(&error) => return false,
+                // There can be no reserve, which must not keep clients out.
+                Err(_) => break,
+            }
+        }
+        IS_RESERVE_FULL.store(true, Ordering::Relaxed);
+        true
+    }
+
+    /// Frees a descriptor if `accept` has failed for lack of one. Returns whether to try again.
+    pub fn release_for(listener: &impl AsFd, error: &io::Error) -> bool {
+        if !SpareDescriptor::is_needed(error) || !has_pending_connection(listener) {
+            return false;
+        }
+        let mut reserve = RESERVE.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_released = reserve.pop().is_some();
+        IS_RESERVE_FULL.fetch_and(!is_released, Ordering::Relaxed);
+        is_released
+    }
+
+    /// Whether enough descriptors remain beside one that was just opened. The kernel always assigns
+    /// the lowest free number, so all lower ones are in use.
+    pub fn has_headroom(opened: &impl AsFd) -> bool {
+        let limit = open_files_limit();
+        let number = u64::from(opened.as_fd().as_raw_fd().unsigned_abs());
+        number < limit - Self::HEADROOM_MAX.min(limit / 8) && Self::refill()
+    }
 }
 
 /// A reserved descriptor for accepting and rejecting connections when none is left. Clients would

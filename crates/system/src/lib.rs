@@ -19,7 +19,9 @@ mod seccomp;
 mod writeback;
 
 pub use cgroup::{cgroup_memory_limit, safe_maxmemory};
-pub use descriptors::{SpareDescriptor, raise_open_files};
+pub use descriptors::{
+    DescriptorReserve, SpareDescriptor, has_pending_connection, open_files_limit, raise_open_files,
+};
 pub use directory::Directory;
 pub use keepalive::set_keepalive;
 pub use log::{LogContext, LogFormat, log_context, log_format, set_log_context, set_log_format};

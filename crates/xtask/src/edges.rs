@@ -224,6 +224,7 @@ pub(crate) const CRATES: &[Crate] = &[
             "replication",
             "persistence",
             "failover",
+            "proxy",
             "metrics",
             "allocator",
             "system",

@@ -70,7 +70,7 @@ class Sessions(Application):
         return services if self.shape.needs_tags else [*services, Service("sweeper", self._sweep, 20)]
 
     def _listen(self, client):
-        self.listeners.connect({port: port for port in client.notifying_ports()})
+        self.listeners.connect(client.notifying_ports())
         while self.listeners.read(0):
             pass
 
@@ -128,6 +128,11 @@ class Sessions(Application):
             self.listeners.read(0.05)
             silent = due.difference(*(listener.received for listener in self.listeners.all))
         self.expect(not silent, f"{len(silent)} of {len(due)} timers have not fired")
+        # A session with a second visit may have expired in between.
+        once = due & {session.key.encode() for session in ended if len(session.visits) == 1}
+        for listener in self.listeners.all:
+            fired = [key for key in listener.received if key in once]
+            self.expect(len(fired) == len(set(fired)), "a timer has fired twice")
 
     def check(self, copy):
         sessions = [session for session in self.sessions if session.logout or session in self.signed_in]

@@ -2,9 +2,8 @@
 
 use slotward_config::{BadValue, Config, Settings};
 
-/// File descriptors reserved for files, links to other nodes, and Unix socket connections beyond
-/// `maxclients`.
-const RESERVED_FDS: u64 = 96;
+/// File descriptors reserved for files, links to other nodes, and the connections beyond `maxclients`.
+const RESERVED_FDS: u64 = 192;
 /// File descriptors reserved per worker.
 const RESERVED_FDS_PER_WORKER: u64 = 4;
 

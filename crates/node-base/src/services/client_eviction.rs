@@ -63,8 +63,10 @@ pub fn evict(clients: &Clients, stats: &Stats, limit: u64) {
     if sum > limit {
         candidates.sort_by_key(|(bytes, _)| std::cmp::Reverse(*bytes));
     }
+    // Clients that are exempt may use the whole limit, and an administrator must still get a reply.
+    let spared = if sum > limit { spared_clients(&candidates) } else { Vec::new() };
     for (bytes, client) in &candidates {
-        if sum > limit && !client.has_flag(mark::NO_EVICT) {
+        if sum > limit && !client.has_flag(mark::NO_EVICT) && !spared.contains(&client.id) {
             client.accounted_bytes.store(0, Ordering::Relaxed);
             close(stats, client, *bytes);
             sum -= bytes;
@@ -73,6 +75,19 @@ pub fn evict(clients: &Clients, stats: &Stats, limit: u64) {
         }
     }
     clients.memory.store(sum, Ordering::Relaxed);
+}
+
+/// The IDs of a few small clients that are not exempt: operators, and then the newest.
+fn spared_clients(candidates: &[(u64, Arc<Client>)]) -> Vec<u64> {
+    const COUNT: usize = 8;
+    const BYTES_MAX: u64 = 8 << 10;
+    let mut small: Vec<_> = candidates
+        .iter()
+        .filter(|(bytes, client)| *bytes <= BYTES_MAX && !client.has_flag(mark::NO_EVICT))
+        .map(|(_, client)| (client.is_operator(), client.id))
+        .collect();
+    small.sort_unstable();
+    small.into_iter().rev().take(COUNT).map(|(_, id)| id).collect()
 }
 
 fn close(stats: &Stats, client: &Client, bytes: u64) {

@@ -25,8 +25,9 @@ use slotward_types::{Millis, UnixMillis};
 
 use crate::platform::clock;
 use crate::platform::stream::Peer;
-use crate::services::acl::Account;
+use crate::services::acl::{Account, Usage};
 use crate::services::client_buffers::{Buffer, ClientBuffers};
+use crate::services::reserved_connections::ReservedConnections;
 use crate::services::stats::{Counter, Stats};
 
 /// Connection flags visible to other threads; bits of [`Client::flags`].
@@ -93,6 +94,8 @@ pub mod mark {
     pub const MOVING_NULL: u32 = 1 << 29;
     /// Has been told the start of a maintenance operation, but not its end.
     pub const IN_MAINTENANCE: u32 = 1 << 30;
+    /// Receives the keyspace notifications of all shards, instead of this node's.
+    pub const CLUSTER_EVENTS: u32 = 1 << 31;
 }
 
 /// The letter that `CLIENT LIST` shows for each flag.
@@ -124,6 +127,8 @@ const PINNED: u32 = 1 << 16;
 pub struct Client {
     /// The client ID, unique within the process.
     pub id: u64,
+    /// See [`Client::writer_id`].
+    writer_id: AtomicU64,
     /// The remote end of the socket.
     pub peer: Peer,
     /// The formatted addresses, computed lazily.
@@ -174,6 +179,10 @@ pub struct Client {
     pub bytes_out: Counter,
     /// Commands received.
     pub commands: Counter,
+    /// The time that workers have spent on them, in clock ticks.
+    pub busy_ticks: Counter,
+    /// The part of both that the users' totals include.
+    settled_usage: Usage,
     /// Reply bytes not yet written to the socket.
     pub output_bytes: AtomicU64,
     /// Bytes of queued push messages.
@@ -209,6 +218,17 @@ impl Client {
     /// The index of the worker that serves the client.
     pub fn worker(&self) -> u16 {
         self.worker.load(Ordering::Acquire) as u16
+    }
+
+    /// The ID that `NOLOOP` attributes this client's writes to. It differs from `id` only on a link.
+    #[inline]
+    pub fn writer_id(&self) -> u64 {
+        self.writer_id.load(Ordering::Relaxed)
+    }
+
+    /// Attributes a link's next writes to one of its entry's clients.
+    pub fn set_writer_id(&self, id: u64) {
+        self.writer_id.store(id, Ordering::Relaxed);
     }
 
     /// Keeps the client on its worker, so that other threads can address messages to it there.
@@ -291,6 +311,7 @@ impl Client {
     fn new(id: u64, socket: Option<RawFd>, peer: Peer, now: UnixMillis, worker: u16) -> Client {
         Client {
             id,
+            writer_id: AtomicU64::new(id),
             peer,
             address: OnceLock::new(),
             local: OnceLock::new(),
@@ -316,6 +337,8 @@ impl Client {
             bytes_in: Counter::default(),
             bytes_out: Counter::default(),
             commands: Counter::default(),
+            busy_ticks: Counter::default(),
+            settled_usage: Usage::default(),
             output_bytes: AtomicU64::new(0),
             mailbox_bytes: AtomicU64::new(0),
             subscriptions: Default::default(),
@@ -608,6 +631,22 @@ impl Client {
         account.as_ref().map_or_else(|| "default".to_owned(), |account| account.display_name())
     }
 
+    /// Adds the client's latest commands to its user's totals.
+    pub fn settle_usage(&self) {
+        let account = self.account.load();
+        let total = account.as_ref().map(|account| &account.usage);
+        self.settled_usage.advance(self.commands.get(), self.busy_ticks.get(), total);
+    }
+
+    /// Whether the client has declared itself a part of the control path: with `CLIENT NO-EVICT`, or by
+    /// the name that sentinels and Slotward's tools use.
+    pub fn is_operator(&self) -> bool {
+        let name = &self.names.lock().name;
+        self.has_flag(mark::NO_EVICT)
+            || name.starts_with("sentinel-")
+            || name.starts_with("slotward-")
+    }
+
     /// The client's line of `CLIENT LIST`.
     pub fn describe(&self, now: UnixMillis, command: &str) -> String {
         let names = self.names.lock().clone();
@@ -624,7 +663,8 @@ impl Client {
              psub={patterns} ssub={shard_channels} multi={} qbuf={input} qbuf-free={} argv-mem=0 \
              multi-mem={} rbs=0 rbp=0 obl=0 oll={} omem={output} tot-mem={} events={} cmd={command} \
              user={} redir={} resp={} lib-name={} lib-ver={} watch={} io-thread={} \
-             tot-net-in={received} tot-net-out={sent} tot-cmds={commands} capa={}",
+             tot-net-in={received} tot-net-out={sent} tot-cmds={commands} capa={} \
+             tot-cpu-usec={}",
             self.id,
             self.address(),
             self.local(),
@@ -647,7 +687,8 @@ impl Client {
             names.lib_version,
             self.watched_keys.load(Ordering::Relaxed),
             self.worker(),
-            if self.has_flag(mark::REDIRECT) { "r" } else { "" }
+            if self.has_flag(mark::REDIRECT) { "r" } else { "" },
+            clock::ticks_to_micros(self.busy_ticks.get()),
         )
     }
 }
@@ -667,6 +708,8 @@ pub struct Clients {
     registered_count: AtomicUsize,
     /// Connections accepted but not yet registered.
     pub pending_count: AtomicUsize,
+    /// The connections beyond `maxclients`.
+    pub reserved: Arc<ReservedConnections>,
     /// Whether workers serve connections through `io_uring`.
     pub uses_io_uring: AtomicBool,
 }
@@ -686,6 +729,7 @@ impl Clients {
     /// Unregisters a connection.
     pub fn unregister(&self, id: u64) {
         if let Some(client) = self.registered.write().remove(&id) {
+            client.settle_usage();
             let bytes = client.accounted_bytes.swap(0, Ordering::Relaxed);
             self.memory.fetch_sub(bytes, Ordering::Relaxed);
             self.registered_count.fetch_sub(1, Ordering::Relaxed);
@@ -701,6 +745,11 @@ impl Clients {
     /// Closes the clients that have a flag.
     pub fn kill_flagged(&self, flag: u32) {
         self.all().iter().filter(|client| client.has_flag(flag)).for_each(|client| client.kill());
+    }
+
+    /// Brings the totals of all users up to date.
+    pub fn settle_usage(&self) {
+        self.all().iter().for_each(|client| client.settle_usage());
     }
 
     /// Looks up a connection by ID.

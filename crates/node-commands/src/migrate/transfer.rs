@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use slotward_commands::{CmdError, EventClass};
-use slotward_keyspace::{Db, Locked, Str, ValueRef, Watch};
+use slotward_keyspace::{Db, ExpiryPolicy, Locked, Str, ValueRef, Watch};
 use slotward_node::cluster::open_slots::InFlightKey;
 use slotward_node::execution::call::{CommandResult, NodeCall};
 use slotward_node_base::platform::clock;
@@ -23,6 +23,8 @@ use super::target::{Target, target_error};
 const UNLOCKED_ATTEMPTS: usize = 3;
 /// Maximum wait for the target under a slot's lock, during which the node cannot change its role.
 const LOCKED_TIMEOUT: Duration = Duration::from_secs(2);
+/// A key with a shorter TTL than this could expire here and at the target, and be reported twice.
+const SHORT_TTL_MS: i64 = 1000;
 
 /// A key that has not been migrated yet.
 pub(super) struct PendingKey {
@@ -41,6 +43,8 @@ pub(super) struct SerializedKey {
     /// In a migrating slot, the time series linked to this one by compaction rules. They must move
     /// together, or each would drop the rule.
     linked_keys: Vec<Vec<u8>>,
+    /// Whether it may be sent only under its slot's lock.
+    needs_lock: bool,
     watch: Watch,
 }
 
@@ -72,13 +76,13 @@ pub(super) async fn run(
         call.locked = Some(locked);
         result?;
     } else {
-        let mut linked = Vec::new();
+        let mut deferred = Vec::new();
         for _ in 0..UNLOCKED_ATTEMPTS {
-            keys = transfer.send_unlocked(call, keys, &mut linked).await?;
+            keys = transfer.send_unlocked(call, keys, &mut deferred).await?;
         }
         transfer.target.timeout = transfer.target.timeout.min(LOCKED_TIMEOUT);
         let worker = call.worker;
-        for key in keys.into_iter().chain(linked) {
+        for key in keys.into_iter().chain(deferred) {
             let (barrier_guard, guard) = worker.lock(slot_of(&key.name)).await;
             let _long_guard = worker.node.barrier.long_guard();
             drop(barrier_guard);
@@ -89,13 +93,13 @@ pub(super) async fn run(
 }
 
 impl Transfer<'_> {
-    /// Sends keys without holding their locks, and returns those modified meanwhile. Linked keys
-    /// are deferred to `linked`.
+    /// Sends keys without holding their locks, and returns those modified meanwhile. Those that
+    /// need their lock are put into `deferred`.
     async fn send_unlocked(
         &mut self,
         call: &mut NodeCall<'_>,
         keys: Vec<PendingKey>,
-        linked: &mut Vec<PendingKey>,
+        deferred: &mut Vec<PendingKey>,
     ) -> Result<Vec<PendingKey>, CmdError> {
         let worker = call.worker;
         call.try_prefetch_keys(keys.iter().map(|key| &key.name[..])).await?;
@@ -104,7 +108,7 @@ impl Transfer<'_> {
         for key in keys {
             let (_barrier_guard, guard) = worker.lock(slot_of(&key.name)).await;
             match self.dump(call, &mut Locked::from(guard), key) {
-                Some(dumped) if !dumped.linked_keys.is_empty() => linked.push(dumped.key),
+                Some(dumped) if dumped.needs_lock => deferred.push(dumped.key),
                 dumped => batch.extend(dumped),
             }
         }
@@ -204,10 +208,12 @@ impl Transfer<'_> {
         if !self.options.copy {
             key.in_flight.get_or_insert_with(|| InFlightKey::new(node, db, &key.name));
         }
+        let expires_soon = is_moving && ttl_ms.is_some_and(|ttl| (1..SHORT_TTL_MS).contains(&ttl));
         (ttl_ms.is_some() || deletes_copy).then_some(SerializedKey {
             key,
             payload,
             ttl_ms,
+            needs_lock: expires_soon || !linked.is_empty(),
             linked_keys: linked,
             watch,
         })
@@ -231,7 +237,9 @@ fn remove(
     }
     let key = node.keyspace.key(&moved.name);
     let now = clock::unix_now();
-    let policy = node.expiry_policy();
+    let is_moving = node.cluster.open_slots.is_open(key.slot);
+    // Within a cluster, it is the target that reports the expiry from now on.
+    let policy = if is_moving { ExpiryPolicy::Ignore } else { node.expiry_policy() };
     let mut view = Db::new(node.keyspace, locked, db, now, policy, &call.live.data.limits);
     if view.remove(&key) {
         call.worker.stats.changes.add(1);
@@ -244,7 +252,9 @@ fn remove(
             call.conn.last_write =
                 node.replication.append(Some(key.slot), &[(db, command.as_args())]);
         }
-        node.pubsub.notify(call.live.data.notify, (EventClass::GENERIC, "del"), db, key.bytes);
+        // A key that only changes its shard is not deleted for those who listen to all shards.
+        let notifier = node.pubsub.notifier(call.live.data.notify).local_if(is_moving);
+        notifier.notify((EventClass::GENERIC, "del"), db, key.bytes);
     }
     call.propagate_expired(&mut view);
     node.tracking.flush();

@@ -104,6 +104,10 @@ pub(crate) fn publish(node: &Node, map: &Arc<SlotMap>) {
     served.remove(&slots.keys().copied().collect());
     served.remove(&unservable);
     log_slots(node, map, &slots);
+    let importing =
+        slots.iter().filter(|(_, (open, _))| matches!(open, OpenSlotState::Importing(_)));
+    let importing = importing.map(|(slot, _)| *slot).collect();
+    node.pubsub.feeds.on_slots_changed(map.version(), map.my_slots(), importing);
     node.cluster.served_slots.rebuild(&served);
     // Under the lock: a command that finds a slot closed must also find its new owner.
     node.cluster.slot_map.store(Arc::clone(map));

@@ -54,6 +54,14 @@ pub fn send(node: &Arc<Node>, scope: Scope, channel: &[u8], payload: &[u8]) {
     }
 }
 
+/// The limit for the unsent messages to one node.
+pub fn send_buffer_bytes_max(node: &Node) -> u64 {
+    match node.live.load().settings.cluster_link_sendbuf_limit {
+        0 => SEND_BUFFER_BYTES_MAX,
+        bytes => bytes,
+    }
+}
+
 fn send_to(node: &Arc<Node>, id: NodeId, command: &[u8]) {
     let links = &node.pubsub.links;
     let mut peers = links.peers.lock();
@@ -63,10 +71,7 @@ fn send_to(node: &Arc<Node>, id: NodeId, command: &[u8]) {
         node.spawn_on(0, move |worker| run(worker, id, link));
         peer
     });
-    let limit = match node.live.load().settings.cluster_link_sendbuf_limit {
-        0 => SEND_BUFFER_BYTES_MAX,
-        bytes => bytes,
-    };
+    let limit = send_buffer_bytes_max(node);
     let mut buffer = peer.send_buffer.lock();
     if (buffer.len() + command.len()) as u64 > limit {
         links.limit_exceeded.fetch_add(1, Ordering::Relaxed);

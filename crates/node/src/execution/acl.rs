@@ -394,6 +394,7 @@ impl Conn {
 
     /// Switches the connection to this user.
     pub fn set_account(&mut self, account: Option<Arc<Account>>) {
+        self.client.settle_usage();
         self.client.account.store(account.clone());
         self.account = account;
         self.permissions = CachedPermissions::default();

@@ -641,8 +641,8 @@ impl<'w> Applier<'w> {
         let outcome = handler(&mut call);
         let db_events = call.db.take_events();
         drop(call);
-        let node = &self.worker.node;
-        node.pubsub.notify_command(event_classes, (db_events, scratch.effects.events()), false);
+        let notifier = self.worker.node.pubsub.replay_notifier(event_classes);
+        notifier.notify_command((db_events, scratch.effects.events()), false);
         outcome
     }
 

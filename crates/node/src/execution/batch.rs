@@ -486,7 +486,7 @@ impl<'b> Batch<'b> {
     /// Writes the replies so far.
     #[inline]
     pub async fn flush(&mut self, stream: &Stream) -> Result<(), CloseReason> {
-        if self.conn.mailbox.has_messages() && self.conn.blocked.is_none() {
+        if self.conn.has_pushes_to_write() && self.conn.blocked.is_none() {
             self.conn.mailbox.drain_into(self.scratch.reply.buffer_mut());
         }
         let replies = Replies::of(&self.scratch.reply);
@@ -534,6 +534,7 @@ impl<'b> Batch<'b> {
         let micros = clock::ticks_to_micros(busy_ticks);
         self.worker.load().record(&mut self.conn.load, self.admission.now.0 / 1000, micros);
         let client = &self.conn.client;
+        client.busy_ticks.add(busy_ticks);
         // A client is not idle while its command runs.
         let is_slow = self.last_tick > self.admission_expires_at;
         let now = if is_slow { clock::unix_now() } else { self.admission.now };

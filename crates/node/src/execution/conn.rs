@@ -20,6 +20,7 @@ use slotward_node_base::services::client_buffers::Buffer;
 use slotward_node_base::services::clients::{Client, mark};
 use slotward_node_base::services::fencing;
 use slotward_node_base::services::pubsub::Mailbox;
+use slotward_node_base::services::reserved_connections::Reservation;
 use slotward_node_base::services::tracking::TrackingState;
 use slotward_replication::Peer;
 use slotward_resp::{Protocol, Reply};
@@ -187,6 +188,8 @@ pub struct Conn {
     pub tracking: Option<Box<TrackingState>>,
     /// Set for a client of a cluster's proxy port, and for a link from such a port.
     pub proxy: Option<Box<ProxyState>>,
+    /// Set for a connection beyond `maxclients`, which is only for administration.
+    pub reservation: Option<Box<Reservation>>,
 }
 
 /// The reason the command loop ended.
@@ -290,6 +293,7 @@ impl Conn {
             output_buffer: None,
             tracking: None,
             proxy: None,
+            reservation: None,
         }
     }
 

@@ -378,7 +378,11 @@ impl Evictor<'_> {
                     &mut self.deletions.commands,
                 );
             }
-            node.pubsub.notify(data.notify, (EventClass::EVICTED, "evicted"), handle.db, &key);
+            node.pubsub.notifier(data.notify).notify(
+                (EventClass::EVICTED, "evicted"),
+                handle.db,
+                &key,
+            );
             node.tracking.flush();
             self.worker.stats.evicted.add(1);
         }

@@ -38,6 +38,7 @@ pub mod replica_expiry;
 mod replica_lag;
 pub mod replicaof;
 mod replies;
+pub mod reserved;
 mod routing;
 pub mod rows;
 pub mod script;

@@ -37,10 +37,9 @@ impl ExecutionContext<'_> {
         events: (DbEvents, &[Event]),
         is_read: bool,
     ) {
-        let pubsub = &self.node.pubsub;
-        let event_classes = self.admission.live.data.notify;
-        expired.iter().for_each(|expiration| pubsub.notify_expiration(event_classes, expiration));
-        pubsub.notify_command(event_classes, events, is_read);
+        let notifier = self.node.pubsub.notifier(self.admission.live.data.notify);
+        expired.iter().for_each(|expiration| notifier.notify_expiration(expiration));
+        notifier.notify_command(events, is_read);
     }
 
     /// Appends the last command's effects: deletions of expired keys, then the rewritten or

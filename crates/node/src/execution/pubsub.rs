@@ -8,11 +8,14 @@ use slotward_node_base::services::client_eviction;
 use slotward_node_base::services::clients::mark;
 use slotward_node_base::services::pubsub::push_queue::Receiver;
 use slotward_node_base::services::pubsub::{Scope, message};
+use slotward_proxy::{Interest, is_notification_channel, may_match_notifications};
 use slotward_resp::Protocol;
 use slotward_types::slot_of;
 
 use crate::execution::conn::Conn;
 use crate::execution::worker::Worker;
+use crate::node::Node;
+use crate::proxy::feeds;
 
 /// Deliveries per time slice, before yielding so that connections can write.
 const DELIVERIES_PER_TURN: usize = 8192;
@@ -97,6 +100,14 @@ impl Conn {
         if self.mailbox.has_subscribed(scope, name) {
             return;
         }
+        let node = &worker.node;
+        // The scope is fixed while subscriptions last, so that each is removed as it was added.
+        if !self.client.has_flag(mark::SUBSCRIBED) {
+            self.client.set_flag(mark::CLUSTER_EVENTS, self.listens_to_all_shards(node));
+        }
+        if let Some(interest) = self.cluster_interest(node, scope, name) {
+            feeds::add(node, interest);
+        }
         let name: Arc<[u8]> = name.into();
         worker.node.pubsub.subscribe(&worker.receiver(), scope, &name, &self.mailbox);
         self.mailbox.add_subscription(scope, name);
@@ -106,9 +117,37 @@ impl Conn {
     /// Ends a subscription, if there is one.
     pub fn unsubscribe(&mut self, worker: &Worker, scope: Scope, name: &[u8]) {
         if self.mailbox.has_subscribed(scope, name) {
+            if let Some(interest) = self.cluster_interest(&worker.node, scope, name) {
+                feeds::remove(&worker.node, interest);
+            }
             worker.node.pubsub.unsubscribe(&worker.receiver(), scope, name, self.client.id);
             self.mailbox.remove_subscription(scope, name);
         }
+    }
+
+    fn listens_to_all_shards(&self, node: &Node) -> bool {
+        if self.client.has_flag(mark::SUBSCRIBED) {
+            return self.client.has_flag(mark::CLUSTER_EVENTS);
+        }
+        self.is_proxy_client()
+            || (node.is_cluster() && node.live.load().settings.notify_keyspace_scope == "cluster")
+    }
+
+    /// What the other nodes must send for a subscription of this connection, if anything.
+    pub fn cluster_interest(&self, node: &Node, scope: Scope, name: &[u8]) -> Option<Interest> {
+        let interest = match scope {
+            Scope::Channel if is_notification_channel(name) => Interest::Channel,
+            Scope::Pattern if may_match_notifications(name) => Interest::Pattern,
+            _ => return None,
+        };
+        self.listens_to_all_shards(node).then(|| interest(name.to_vec()))
+    }
+
+    /// Whether push messages may be written now. An invalidation must not overtake the reply that it
+    /// invalidates, which may still be on its way from another node.
+    #[inline]
+    pub(crate) fn has_pushes_to_write(&self) -> bool {
+        self.mailbox.has_messages() && !self.must_forward()
     }
 
     /// Ends all subscriptions.

@@ -74,6 +74,7 @@ impl Conn {
             output_buffer,
             tracking,
             proxy,
+            reservation,
             // Taken along.
             db: _,
             protocol: _,
@@ -124,7 +125,8 @@ impl Conn {
             && pending_replies.is_none()
             && output_buffer.is_none()
             && debug.is_none();
-        let is_plain_client = fence.is_none() && replconf.is_none() && proxy.is_none();
+        let is_plain_client =
+            fence.is_none() && replconf.is_none() && proxy.is_none() && reservation.is_none();
         !has_pushes && is_between_requests && is_plain_client && !closing && takeover.is_none()
     }
 

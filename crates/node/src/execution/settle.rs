@@ -172,7 +172,7 @@ impl ExecutionContext<'_> {
     #[cold]
     pub fn deliver_messages(&mut self) {
         pubsub::deliver_pending(self.worker);
-        if self.conn.mailbox.has_messages() {
+        if self.conn.has_pushes_to_write() {
             self.conn.mailbox.drain_into(self.reply.buffer_mut());
         }
     }

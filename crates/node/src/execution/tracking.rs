@@ -3,31 +3,72 @@
 use std::sync::atomic::{Ordering, fence};
 
 use slotward_node_base::services::clients::mark;
+use slotward_node_base::services::tracking::TrackingState;
+use slotward_proxy::{Interest, RemoteReader};
 use slotward_types::slot_of;
 
 use crate::execution::conn::Conn;
 use crate::execution::context::ExecutionContext;
 use crate::execution::pipeline::Request;
 use crate::node::Node;
+use crate::proxy::feeds;
 
 /// All client flags related to tracking.
 pub const TRACKING_FLAGS: u32 =
     mark::TRACKING | mark::BROADCAST | mark::NO_LOOP | mark::REDIRECT_BROKEN;
 
 impl Conn {
+    /// Enables tracking, or adds `BCAST` prefixes. The caller sets the options.
+    pub fn enable_tracking(&mut self, node: &Node, prefixes: Vec<Box<[u8]>>) -> &mut TrackingState {
+        self.receives_pushes = true;
+        let remote = self.remote_reader();
+        let state = self.tracking.get_or_insert_with(|| {
+            node.tracking.add_client();
+            if let Some(reader) = remote {
+                feeds::add(node, Interest::Reader(reader));
+            }
+            Box::default()
+        });
+        for prefix in prefixes {
+            if !state.prefixes.insert(prefix.clone()) {
+                continue;
+            }
+            match remote {
+                Some(reader) => feeds::add(node, Interest::Prefix(reader, prefix.into())),
+                None => node.tracking.add_prefix(self.client.id, &prefix),
+            }
+        }
+        state
+    }
+
     /// Disables tracking.
     pub fn disable_tracking(&mut self, node: &Node) {
         let Some(state) = self.tracking.take() else { return };
-        for prefix in &state.prefixes {
-            node.tracking.remove_prefix(self.client.id, prefix);
+        let remote = self.remote_reader();
+        for prefix in state.prefixes {
+            match remote {
+                Some(reader) => feeds::remove(node, Interest::Prefix(reader, prefix.into())),
+                None => node.tracking.remove_prefix(self.client.id, &prefix),
+            }
+        }
+        if let Some(reader) = remote {
+            feeds::remove(node, Interest::Reader(reader));
         }
         self.client.set_flag(TRACKING_FLAGS, false);
         self.client.redirect_id.store(0, Ordering::Relaxed);
-        if node.tracking.clients.fetch_sub(1, Ordering::SeqCst) == 1 {
-            // No tracking clients remain.
-            let slots = node.tracking.table.slots();
-            slots.into_iter().for_each(|slot| node.tracking.invalidate_slot(slot));
-        }
+        node.tracking.remove_client();
+    }
+
+    /// How the owners of its keys know a proxy client.
+    pub(crate) fn remote_reader(&self) -> Option<RemoteReader> {
+        let reads_replicas = self.client.has_flag(mark::READER);
+        self.is_proxy_client().then(|| RemoteReader::new(self.client.id, reads_replicas))
+    }
+
+    /// Whether the keys that the current command reads are tracked for this client.
+    pub(crate) fn tracks_reads(&self) -> bool {
+        self.tracking.as_ref().is_some_and(|state| state.tracks_reads())
+            && !self.client.has_flag(mark::BROADCAST)
     }
 }
 
@@ -35,11 +76,8 @@ impl ExecutionContext<'_> {
     /// Adds the keys read by a command to the tracking table. Their slots must be locked.
     #[cold]
     pub(crate) fn track_read(&mut self, request: &Request<'_>) {
-        let Some(tracked) = &self.conn.tracking else { return };
-        let client = &self.conn.client;
-        if !tracked.tracks_reads() || client.has_flag(mark::BROADCAST) {
-            return;
-        }
+        let own_id = self.conn.tracks_reads().then_some(self.conn.client.id);
+        let Some(reader) = own_id.or_else(|| self.conn.segment_reader()) else { return };
         let mut indexes = Vec::new();
         if self
             .node
@@ -54,7 +92,7 @@ impl ExecutionContext<'_> {
         for index in indexes {
             let key = &request.argv[index];
             let slot = slot_of(key);
-            tracking.track_key(slot, key, client);
+            tracking.track_key(slot, key, reader);
             fence(Ordering::SeqCst);
             if !self.node.may_read(slot) {
                 tracking.invalidate_slot(slot);

@@ -216,7 +216,7 @@ impl ExecutionContext<'_> {
         let policy = ExpiryPolicy::Ignore;
         let limits = &self.admission.live.data.limits;
         let mut db = Db::new(node.keyspace, locked, log.db, self.admission.now, policy, limits);
-        db.set_actor(self.conn.client.id);
+        db.set_actor(self.conn.client.writer_id());
         for copy in log.keys {
             db.select(copy.db);
             db.restore(&node.keyspace.key(&copy.name), copy.state);

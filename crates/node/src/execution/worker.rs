@@ -19,6 +19,7 @@ use slotward_node_base::services::eviction;
 use slotward_node_base::services::held_replies;
 use slotward_node_base::services::proxy::Endpoint;
 use slotward_node_base::services::pubsub::{LocalSubscribers, PushQueue};
+use slotward_node_base::services::reserved_connections::Reservation;
 use slotward_node_base::services::stats::WorkerStats;
 use slotward_resp::{Protocol, Reply, Span};
 use slotward_types::{Slot, UnixMillis};
@@ -52,12 +53,22 @@ const OVERTAKING_TIME_MAX: Duration = Duration::from_millis(1);
 
 /// Work that is sent to a worker from outside.
 pub enum Job {
-    /// A connection to serve, and the proxy port that accepted it, if any.
-    Serve(AcceptedSocket, Option<Endpoint>),
+    /// A connection to serve.
+    Serve(AcceptedSocket, Access),
     /// A connection that another worker wants to pass on.
     Adopt(Invitation),
     /// A task to run on the worker's thread.
     Run(Task),
+}
+
+/// What a new connection may be used for.
+pub enum Access {
+    /// Everything that the client port offers.
+    Direct,
+    /// A proxy port.
+    Proxy(Endpoint),
+    /// Administration, beyond `maxclients`.
+    Reserved(Reservation),
 }
 
 /// A task factory, called on the worker that will run the task.

@@ -46,7 +46,7 @@ pub async fn finish_batch(
 ) -> Result<(), CloseReason> {
     // Pending push messages follow the replies. While blocked, leave them queued so that they stay
     // ordered with the reply.
-    if conn.mailbox.has_messages() && conn.blocked.is_none() {
+    if conn.has_pushes_to_write() && conn.blocked.is_none() {
         conn.mailbox.drain_into(scratch.reply.buffer_mut());
     }
     if scratch.reply.is_empty() || scratch.reply.bytes_after(0) > DEFERRED_BYTES_MAX {

@@ -374,9 +374,7 @@ impl Node {
 
     /// Whether expired keys must be reported to replicas, subscribers or tracking clients.
     pub(crate) fn has_expiry_listeners(&self) -> bool {
-        self.replication.is_propagating()
-            || self.pubsub.has_subscribers()
-            || self.tracking.is_used()
+        self.replication.is_propagating() || self.pubsub.has_listeners() || self.tracking.is_used()
     }
 
     /// Propagates expired keys to replicas and notifies subscribers. Call while the slots are still
@@ -428,7 +426,8 @@ impl Node {
     pub(crate) fn notify_expired(&self, db: &mut Db<'_>) -> Vec<Expiration> {
         let live = self.live.load();
         let removed = slotward_commands::take_expirations(db, live.data.lazy_free.expire);
-        removed.iter().for_each(|removal| self.pubsub.notify_expiration(live.data.notify, removal));
+        let notifier = self.pubsub.notifier(live.data.notify);
+        removed.iter().for_each(|removal| notifier.notify_expiration(removal));
         self.tracking.flush();
         removed
     }

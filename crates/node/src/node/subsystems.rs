@@ -13,6 +13,7 @@ use slotward_node_base::services::balance::WorkerLoad;
 use slotward_node_base::services::cached_sockets::CachedSockets;
 use slotward_node_base::services::defrag::DefragState;
 use slotward_node_base::services::disk_health::DiskHealth;
+use slotward_node_base::services::feeds::IncomingFeeds;
 use slotward_node_base::services::held_replies::HeldReplies;
 use slotward_node_base::services::http_port::HttpPort;
 use slotward_node_base::services::listening::ListenSockets;
@@ -168,6 +169,8 @@ pub struct Network {
     pub http_port: HttpPort,
     /// The proxy ports.
     pub proxy: Proxy,
+    /// The notifications and invalidations that other nodes send for this node's clients.
+    pub feeds: IncomingFeeds,
     /// Cached connections to other servers.
     pub cached_sockets: CachedSockets,
     /// The runtime that accepts connections, once started.
@@ -183,6 +186,7 @@ impl Network {
             listen_sockets: ListenSockets::default(),
             http_port: HttpPort::default(),
             proxy: Proxy::default(),
+            feeds: IncomingFeeds::default(),
             cached_sockets: CachedSockets::default(),
             accept_runtime: OnceLock::new(),
             rebind,

@@ -14,7 +14,7 @@ use tokio::time::timeout;
 
 use super::RETRY_TIMEOUT;
 use crate::execution::in_sync::WriteAcks;
-use crate::execution::worker::{Job, Worker};
+use crate::execution::worker::{Access, Job, Worker};
 use crate::node::Node;
 
 /// These detect a partition between two nodes that both still reach the sentinels.
@@ -30,18 +30,23 @@ pub(super) struct LinkOptions {
     pub(super) staleness_max: Option<Millis>,
 }
 
-/// Opens a link to a cluster node, which may be this one.
+/// Connects and logs in to a cluster node, which may be this one.
+pub(super) async fn open_member(worker: &Worker, id: NodeId) -> io::Result<RespClient<Stream>> {
+    let node = &worker.node;
+    let stream = match node.cluster.slot_map.load().me() == Some(id) {
+        true => connect_locally(worker)?,
+        false => connect(node, &Upstream::Member(id)).await?,
+    };
+    node.log_in(stream).await
+}
+
+/// Opens a link to a cluster node.
 pub(super) async fn open_link(
     worker: &Worker,
     owner: NodeId,
     options: &LinkOptions,
 ) -> io::Result<Stream> {
-    let node = &worker.node;
-    let stream = match node.cluster.slot_map.load().me() == Some(owner) {
-        true => connect_locally(worker)?,
-        false => connect(node, &Upstream::Member(owner)).await?,
-    };
-    let mut client = node.log_in(stream).await?;
+    let mut client = open_member(worker, owner).await?;
     let staleness = options.staleness_max.map_or(0, |limit| limit.0).to_string();
     act_as(
         &mut client,
@@ -97,9 +102,10 @@ fn connect_locally(worker: &Worker) -> io::Result<Stream> {
     near.set_nonblocking(true)?;
     far.set_nonblocking(true)?;
     worker.node.clients.pending_count.fetch_add(1, Ordering::Relaxed);
-    worker
-        .node
-        .send(worker.index.into(), Job::Serve(AcceptedSocket::Unix(far, "proxy".into()), None));
+    worker.node.send(
+        worker.index.into(),
+        Job::Serve(AcceptedSocket::Unix(far, "proxy".into()), Access::Direct),
+    );
     Ok(Stream::Unix(tokio::net::UnixStream::from_std(near)?))
 }
 
@@ -138,7 +144,11 @@ fn address_of(node: &Node, upstream: &Upstream) -> Option<(String, u16)> {
 
 /// Names the node and the cause, for an error reply.
 pub(super) fn describe_failure(node: &Node, upstream: &Upstream, error: &io::Error) -> String {
-    let name = address_of(node, upstream)
-        .map_or_else(|| "a node".into(), |(host, port)| format!("{host}:{port}"));
-    format!("Forwarding to {name} failed: {error}")
+    format!("Forwarding to {} failed: {error}", name_of(node, upstream))
+}
+
+/// A node's address, for messages.
+pub(super) fn name_of(node: &Node, upstream: &Upstream) -> String {
+    address_of(node, upstream)
+        .map_or_else(|| "a node".into(), |(host, port)| format!("{host}:{port}"))
 }

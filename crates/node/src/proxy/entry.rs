@@ -6,9 +6,9 @@
 use slotward_commands::{CommandId, CommandLookup, Flags, KeyShape, parse_integer};
 use slotward_node_base::services::pause::Paused;
 use slotward_node_base::services::proxy::Endpoint;
+use slotward_node_base::services::tracking::Caching;
 use slotward_proxy::{
     CROSS_SLOT, CROSS_SLOT_TRANSACTION, CURSOR_COUNTER_BITS, Merge, Policy, Target, cursor_prefix,
-    is_notification_channel,
 };
 use slotward_resp::Args;
 use slotward_types::{NodeId, Slot};
@@ -24,8 +24,6 @@ use crate::execution::pipeline::{self, Origin};
 use crate::execution::script;
 
 const NO_SHARDS: &str = "CLUSTERDOWN Hash slot not served";
-const NO_NOTIFICATIONS: &str = "ERR Keyspace notifications are not supported on a cluster's proxy \
-    port. Subscribe on the client port of each master";
 
 /// A client's command with a valid number of arguments.
 #[derive(Clone, Copy)]
@@ -178,9 +176,6 @@ impl ExecutionContext<'_> {
                 )
             }
             Policy::ClusterOnly => "ERR This instance has cluster support disabled".into(),
-            Policy::Subscribe if argv.from(1).iter().any(is_notification_channel) => {
-                NO_NOTIFICATIONS.into()
-            }
             _ if self.writes_on_read_port(request) => READ_ONLY.into(),
             _ if request.slots.len() < 2 => return None,
             Policy::Split(_) if request.split_keys().is_none() => {
@@ -225,6 +220,10 @@ impl ExecutionContext<'_> {
 
     /// Prepares to run a simple command in place, if the entry has its slot.
     fn try_local(&mut self, request: &Request<'_>) -> bool {
+        // Its keys are tracked under one ID and with one set of prefixes, wherever they are.
+        if self.conn.tracking.is_some() {
+            return false;
+        }
         let node = self.node;
         let client_id = self.conn.client.id;
         let session = self.conn.session();
@@ -348,6 +347,16 @@ impl ExecutionContext<'_> {
 
     /// Applies `CLIENT REPLY` to the command just added, or blocks the client on it.
     pub(super) fn finish_queueing(&mut self, may_block: bool) -> Flow {
+        if let Some(tracking) = &self.conn.tracking {
+            let has_override = tracking.caching != Caching::Unset;
+            let tracks_reads = self.conn.tracks_reads();
+            let window = &mut self.conn.session().window;
+            window.tracks_reads |= tracks_reads;
+            // `CLIENT CACHING` applies to one command.
+            if has_override && window.kind == WindowKind::Pipelined {
+                window.kind = WindowKind::Single;
+            }
+        }
         if may_block {
             self.conn.session().window.needs_own_link = true;
             blocking::wait_for_owner(self.conn);

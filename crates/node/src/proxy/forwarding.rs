@@ -13,7 +13,7 @@ use slotward_node_base::platform::working_memory::WorkingMemory;
 use slotward_node_base::services::acl;
 use slotward_node_base::services::clients::{Client, mark};
 use slotward_node_base::services::proxy::Endpoint;
-use slotward_proxy::{Rejection, Segment, SegmentReplies, Target};
+use slotward_proxy::{Rejection, RemoteReader, Segment, SegmentReplies, Target};
 use slotward_resp::{Args, Protocol, Reply};
 use slotward_topology::SlotMap;
 use slotward_types::{NodeId, slot_of};
@@ -25,11 +25,11 @@ use super::connect::LinkOptions;
 use super::header::{Header, flag};
 use super::pool::{LinkLease, Sharing};
 use super::session::{RemoteWatch, Session, WindowKind};
-use super::{RETRY_DELAY_MAX, RETRY_TIMEOUT, delivery, peers};
+use super::{RETRY_DELAY_MAX, RETRY_TIMEOUT, delivery, feeds, peers};
 use crate::execution::blocking::{self, UnblockReply};
 use crate::execution::conn::{CloseReason, Conn};
 use crate::execution::worker::Worker;
-use crate::execution::{memory_limits, writing};
+use crate::execution::{memory_limits, pubsub, writing};
 
 /// Rounds without progress that follow each other at once: enough for `MOVED`, `ASK` and a script.
 const IMMEDIATE_ROUNDS: u32 = 3;
@@ -46,6 +46,8 @@ struct Forwarder<'w> {
     db: DbIndex,
     protocol: Protocol,
     no_touch: bool,
+    /// Set for a client that tracks keys.
+    reader: Option<RemoteReader>,
     sends_scripts: bool,
     /// Cleared once a replica has failed to serve.
     prefers_replicas: bool,
@@ -95,6 +97,9 @@ impl Conn {
                 &forwarder.client,
                 self.session().window.pipeline.held_bytes(),
             )?;
+            if self.receives_pushes {
+                pubsub::deliver_pending(worker);
+            }
             let mut scratch = worker.take_scratch();
             self.session().window.pipeline.take_replies(&mut scratch.reply);
             writing::finish_batch(worker, stream, self, scratch).await?;
@@ -209,6 +214,7 @@ impl<'w> Forwarder<'w> {
             db: conn.db,
             protocol: conn.protocol,
             no_touch: conn.no_touch,
+            reader: conn.remote_reader().filter(|_| conn.tracking.is_some()),
             // A watched transaction gets no second attempt.
             sends_scripts: kind == WindowKind::WatchedExec,
             prefers_replicas: endpoint == Endpoint::Reader && !matches!(kind, WindowKind::Watch(_)),
@@ -306,6 +312,7 @@ impl<'w> Forwarder<'w> {
             .collect();
         for (segment, (receiver, link)) in segments.iter().zip(sent) {
             let Some(replies) = self.receive(&link, receiver).await else { continue };
+            self.await_invalidations(session, segment.node).await;
             self.on_replies(session, &map, segment, &replies);
             close_if_refused(&link, header_bytes + segment.bytes, &replies);
             if let WindowKind::Watch(slot) = session.window.kind
@@ -336,6 +343,7 @@ impl<'w> Forwarder<'w> {
             let flags = flag::KEEP_WATCH | if watch.is_asking { flag::ASKING } else { 0 };
             let receiver = self.send(session, &segment, &link, flags);
             if let Some(replies) = self.receive(&link, receiver).await {
+                self.await_invalidations(session, segment.node).await;
                 self.on_replies(session, &map, &segment, &replies);
                 close_if_refused(&link, self.header_bytes(session) + segment.bytes, &replies);
             }
@@ -381,7 +389,10 @@ impl<'w> Forwarder<'w> {
         mut flags: u8,
     ) -> oneshot::Receiver<SegmentReplies> {
         let window = &session.window;
+        let reader = self.reader_at(link.owner);
         for (is_set, bit) in [
+            (reader.is_some() && window.tracks_reads, flag::TRACK_READS),
+            (reader.is_some() && self.client.has_flag(mark::NO_LOOP), flag::NO_LOOP),
             (self.protocol == Protocol::Resp3, flag::RESP3),
             (self.no_touch, flag::NO_TOUCH),
             (link.is_shared, flag::SHARED),
@@ -397,10 +408,34 @@ impl<'w> Forwarder<'w> {
                 name: &self.client.names.lock().name,
                 db: self.db,
                 flags,
+                reader: reader.filter(|_| flags & flag::HAS_READER != 0),
             }
             .encode(scripts, out);
             window.pipeline.encode(segment, out);
         })
+    }
+
+    /// How an owner knows this client, if it tracks keys. Without that owner's feed, nothing would
+    /// invalidate what the client is about to read. Its cache is then flushed, behind the replies.
+    fn reader_at(&self, owner: NodeId) -> Option<RemoteReader> {
+        let node = &self.worker.node;
+        let reader = self.reader?;
+        let feed = node.network.feeds.connected.read().get(&owner).copied();
+        if feed.is_none() {
+            node.tracking.forward_invalidation(self.client.id, None);
+        }
+        Some(reader.on_feed(feed?))
+    }
+
+    /// Waits for the invalidations that a client's own writes have caused, so that it does not read
+    /// the old values from its cache after the replies.
+    async fn await_invalidations(&self, session: &Session, owner: NodeId) {
+        if self.reader.is_some()
+            && !self.client.has_flag(mark::NO_LOOP)
+            && session.window.pipeline.may_write()
+        {
+            Box::pin(feeds::ping(&self.worker.node, Some(owner))).await;
+        }
     }
 
     /// Returns `None` if a blocked command was cancelled without a result.

@@ -1,6 +1,7 @@
 //! `SLOTWARD RESUME`, which starts each segment with the state of its client.
 
 use slotward_keyspace::DbIndex;
+use slotward_proxy::RemoteReader;
 use slotward_resp::{Args, encode_command};
 use smallvec::SmallVec;
 
@@ -16,6 +17,12 @@ pub(super) mod flag {
     pub(in crate::proxy) const HAS_SCRIPTS: u8 = 1 << 4;
     /// Other clients use the link too.
     pub(in crate::proxy) const SHARED: u8 = 1 << 5;
+    /// The keys that the commands read are tracked for [`Header::reader`](super::Header::reader).
+    pub(in crate::proxy) const TRACK_READS: u8 = 1 << 6;
+    /// That reader gets no invalidations for the commands' writes.
+    pub(in crate::proxy) const NO_LOOP: u8 = 1 << 7;
+    /// The flags that need a reader.
+    pub(in crate::proxy) const HAS_READER: u8 = TRACK_READS | NO_LOOP;
 }
 
 /// The arguments before the scripts.
@@ -24,6 +31,8 @@ pub(super) struct Header<'a> {
     pub(super) name: &'a str,
     pub(super) db: DbIndex,
     pub(super) flags: u8,
+    /// Present if a flag needs it.
+    pub(super) reader: Option<RemoteReader>,
 }
 
 impl<'a> Header<'a> {
@@ -39,6 +48,10 @@ impl<'a> Header<'a> {
             flags.format(self.flags),
         ];
         let mut args = SmallVec::from_buf(words.map(str::as_bytes));
+        let mut reader_id = itoa::Buffer::new();
+        if let Some(reader) = self.reader {
+            args.push(reader_id.format(reader.id()).as_bytes());
+        }
         for script in scripts {
             args.push(script);
         }
@@ -49,8 +62,13 @@ impl<'a> Header<'a> {
     pub(super) fn parse(argv: Args<'a>) -> Option<(Header<'a>, Args<'a>)> {
         let word = |index| printable(argv.get(index)?);
         let db = DbIndex(word(4)?.parse().ok()?);
-        let flags = word(5)?.parse().ok()?;
-        Some((Header { address: word(2)?, name: word(3)?, db, flags }, argv.from(6)))
+        let flags: u8 = word(5)?.parse().ok()?;
+        let reader = match flags & flag::HAS_READER {
+            0 => None,
+            _ => Some(RemoteReader::from_id(word(6)?.parse().ok()?)?),
+        };
+        let scripts = argv.from(6 + usize::from(reader.is_some()));
+        Some((Header { address: word(2)?, name: word(3)?, db, flags, reader }, scripts))
     }
 }
 

@@ -3,10 +3,12 @@
 //!
 //! A non-clustered group only needs the [`relay`]. In a cluster, the [`entry`] queues a client's
 //! commands in its [`session`], and [`forwarding`] sends them over a [`link`] to the [`owner`].
+//! Notifications and invalidations come back over [`feeds`].
 
 mod connect;
 mod delivery;
 mod entry;
+pub mod feeds;
 pub mod forwarding;
 pub mod header;
 mod link;

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 
 use slotward_commands::{CommandId, CommandLookup};
 use slotward_node_base::services::pause::Paused;
-use slotward_proxy::{BEGIN_TRANSACTION, Policy, Rejection};
+use slotward_proxy::{BEGIN_TRANSACTION, Policy, Rejection, RemoteReader};
 use slotward_resp::{Args, Protocol};
 use slotward_types::Slot;
 
@@ -31,6 +31,8 @@ const NO_DATABASE: &str =
 #[derive(Default, Clone, Copy)]
 pub struct SegmentState {
     flags: u8,
+    /// The entry's client for which reads are tracked.
+    reader: Option<RemoteReader>,
     is_rejected: bool,
     /// The reply to every command, if the client's state is invalid on this node.
     error: Option<&'static str>,
@@ -43,6 +45,12 @@ impl Conn {
     pub fn is_shared_link(&self) -> bool {
         let Some(ProxyState::Owner(segment)) = self.proxy.as_deref() else { return false };
         segment.flags & flag::SHARED != 0
+    }
+
+    /// The ID under which a link's current reads are tracked, if they are.
+    pub(crate) fn segment_reader(&self) -> Option<u64> {
+        let Some(ProxyState::Owner(segment)) = self.proxy.as_deref() else { return None };
+        segment.reader.map(RemoteReader::id)
     }
 }
 
@@ -149,10 +157,16 @@ impl ExecutionContext<'_> {
     }
 
     fn start_segment(&mut self, argv: Args<'_>) -> Result<(), &'static str> {
-        let (Header { address, name, db, flags }, scripts) =
+        let (Header { address, name, db, flags, reader }, scripts) =
             Header::parse(argv).ok_or(INVALID_HEADER)?;
-        *self.segment() = SegmentState { flags, ..SegmentState::default() };
+        let reader_if = |flag: u8| reader.filter(|_| flags & flag != 0);
+        *self.segment() =
+            SegmentState { flags, reader: reader_if(flag::TRACK_READS), ..SegmentState::default() };
         let conn = &mut *self.conn;
+        // Only such connections have their reads checked for tracking.
+        conn.receives_pushes |= reader.is_some();
+        let writer_id = reader_if(flag::NO_LOOP).map_or(conn.client.id, RemoteReader::id);
+        conn.client.set_writer_id(writer_id);
         conn.db = (db.0 < self.node.keyspace.databases()).then_some(db).ok_or(NO_DATABASE)?;
         if conn.transaction.is_some() || (!conn.watched.is_empty() && flags & flag::KEEP_WATCH == 0)
         {

@@ -31,6 +31,8 @@ pub(super) struct Window {
     pub(super) needs_own_link: bool,
     /// The cached scripts that the commands refer to.
     pub(super) scripts: Vec<Arc<Script>>,
+    /// Whether the keys that the commands read are tracked.
+    pub(super) tracks_reads: bool,
     /// Set if the command is a blocking pop.
     pub(super) pop: Option<Pop>,
 }

@@ -20,6 +20,8 @@ use crate::execution::worker::Worker;
 use crate::node::Node;
 use crate::node::feature::LocalFuture;
 
+const NOTIFICATIONS: &str = "notify-keyspace-events";
+
 /// Returns the version and contents of the shared settings in this node's topology.
 pub fn current(node: &Node) -> (u64, SharedSettings) {
     let map = node.cluster.slot_map.load();
@@ -76,6 +78,52 @@ pub fn update_secrets(node: &Node, client: &Arc<Client>, pairs: &[(&str, &str)])
             }
         });
     }
+}
+
+/// Removes `notify-keyspace-events` from a `CONFIG SET` and returns its value, if it must change on all
+/// nodes. A proxy client's listener expects the events of all shards, and of nodes that restart or
+/// join later. Once the setting is shared, the client port changes it too, instead of refusing.
+///
+/// # Errors
+/// If the value is invalid.
+pub fn take_notifications<'p>(
+    node: &Node,
+    is_proxy_client: bool,
+    pairs: &mut Vec<(&'p str, &'p str)>,
+) -> Result<Option<&'p str>, CmdError> {
+    let is_shared = || current(node).1.iter().any(|(name, _)| name == NOTIFICATIONS);
+    let index = pairs.iter().position(|(name, _)| name.eq_ignore_ascii_case(NOTIFICATIONS));
+    let Some(index) =
+        index.filter(|_| control::has_sentinels(node) && (is_proxy_client || is_shared()))
+    else {
+        return Ok(None);
+    };
+    let (_, value) = pairs.remove(index);
+    set_notifications(&mut SharedSettings::default(), value)?;
+    Ok(Some(value))
+}
+
+/// Sets the value that [`take_notifications`] has returned.
+///
+/// # Errors
+/// As [`change`].
+pub async fn share_notifications(
+    node: &Node,
+    client: &Client,
+    value: &str,
+) -> Result<(), CmdError> {
+    let (_, before) = current(node);
+    let mut after = before.clone();
+    set_notifications(&mut after, value)?;
+    // Applications set it at every start, which must not depend on the sentinels.
+    if after.to_text() == before.to_text() {
+        return Ok(());
+    }
+    change(node, client.user_and_address(), |shared| set_notifications(shared, value)).await
+}
+
+fn set_notifications(shared: &mut SharedSettings, value: &str) -> Result<(), CmdError> {
+    shared.set(NOTIFICATIONS, value).map_err(|error| CmdError::Other(error.to_string().into()))
 }
 
 /// Applies the shared settings, which override local settings.

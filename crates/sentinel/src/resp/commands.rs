@@ -349,7 +349,16 @@ fn publish(call: &mut Call<'_>) -> HandlerResult {
     Ok(())
 }
 
+/// A subscriber would keep a connection that is reserved for administration.
+fn check_not_reserved(call: &Call<'_>) -> HandlerResult {
+    match call.session.is_reserved {
+        true => Err("ERR max number of clients reached".into()),
+        false => Ok(()),
+    }
+}
+
 fn subscribe(call: &mut Call<'_>) -> HandlerResult {
+    check_not_reserved(call)?;
     for channel in call.args.from(1).iter() {
         call.session.channels.insert(channel.to_vec());
         confirm_subscription(call, b"subscribe", Some(channel));
@@ -358,6 +367,7 @@ fn subscribe(call: &mut Call<'_>) -> HandlerResult {
 }
 
 fn psubscribe(call: &mut Call<'_>) -> HandlerResult {
+    check_not_reserved(call)?;
     for pattern in call.args.from(1).iter() {
         call.session.patterns.insert(pattern.to_vec());
         confirm_subscription(call, b"psubscribe", Some(pattern));

@@ -1,10 +1,10 @@
 //! The accept loop and client connections: reads commands, writes replies and events.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
 
 use slotward_acl::Users;
@@ -36,6 +36,8 @@ use crate::watched::MonitoredGroups;
 /// Request size limits. Sentinel commands are short.
 const LIMITS: Limits =
     Limits { bulk_bytes_max: 1 << 20, args_max: 1 << 10, inline_bytes_max: 64 << 10 };
+/// The connections that are accepted beyond `maxclients`.
+const RESERVED_CLIENTS_MAX: usize = 16;
 const MAX_CLIENTS_ERROR: &[u8] = b"-ERR max number of clients reached\r\n";
 /// Maximum number of connections still unauthenticated after [`AUTH_GRACE`]. The oldest are closed
 /// first.
@@ -67,6 +69,8 @@ pub(crate) struct Server {
     pub(crate) set_log_level: fn(&str),
     /// Maximum number of concurrent clients.
     pub(crate) clients_max: usize,
+    /// The connections beyond that number, oldest first.
+    reserved_clients: Mutex<VecDeque<Weak<Client>>>,
     /// The client idle timeout, if any.
     idle_timeout: Option<Duration>,
     /// The idle timeout for unauthenticated clients.
@@ -112,6 +116,7 @@ impl Server {
             audit: Audit::default(),
             set_log_level: config.set_log_level,
             clients_max: config.clients_max,
+            reserved_clients: Mutex::default(),
             idle_timeout: Some(idle_timeout).filter(|limit| !limit.is_zero()),
             auth_timeout: Some(Duration::from_secs(settings.auth_timeout))
                 .filter(|limit| !limit.is_zero()),
@@ -150,6 +155,19 @@ impl Server {
     /// The number of connected clients.
     pub(super) fn client_count(&self) -> usize {
         self.clients.lock().expect("the lock is not poisoned").len()
+    }
+
+    /// Admits a connection beyond `maxclients`. It replaces the oldest such one, so that an application
+    /// that leaks connections locks out neither administrators nor clients that look for the master.
+    fn reserve(&self, client: &Arc<Client>) {
+        let mut reserved = self.reserved_clients.lock().expect("the lock is not poisoned");
+        reserved.retain(|client| client.strong_count() > 0);
+        reserved.push_back(Arc::downgrade(client));
+        if reserved.len() > RESERVED_CLIENTS_MAX.min(self.clients_max)
+            && let Some(oldest) = reserved.pop_front().and_then(|client| client.upgrade())
+        {
+            oldest.kill_signal.notify_one();
+        }
     }
 
     /// Closes the oldest unauthenticated connections among those with an id up to `last_id`.
@@ -247,10 +265,7 @@ enum Next {
 impl Connection {
     async fn run(server: Arc<Server>, wire: Wire, peer: SocketAddr) -> io::Result<()> {
         let over_tls = matches!(wire, Wire::Secured(_));
-        let (input, mut output) = tokio::io::split(wire);
-        if server.client_count() >= server.clients_max {
-            return output.write_all(MAX_CLIENTS_ERROR).await;
-        }
+        let (input, output) = tokio::io::split(wire);
         let session = Session {
             id: server.total_connections.fetch_add(1, Ordering::Relaxed) + 1,
             address: peer.to_string(),
@@ -261,10 +276,14 @@ impl Connection {
                 endpoint_type: EndpointType::Ip,
             },
             user: users::initial_user(&server),
+            is_reserved: server.client_count() >= server.clients_max,
             ..Session::default()
         };
         let client = Client::new(&session);
         let _registration = Registration::new(&server, &client);
+        if session.is_reserved {
+            server.reserve(&client);
+        }
         let mut connection = Connection {
             server: Arc::clone(&server),
             session,

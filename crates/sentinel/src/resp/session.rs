@@ -24,6 +24,8 @@ pub(crate) struct Session {
     pub(crate) protocol: Protocol,
     /// The authenticated user. An unauthenticated client can only log in.
     pub(crate) user: Option<Box<[u8]>>,
+    /// Whether the connection is beyond `maxclients`, and so may not subscribe.
+    pub(crate) is_reserved: bool,
     /// `SUBSCRIBE`.
     pub(crate) channels: BTreeSet<Vec<u8>>,
     /// `PSUBSCRIBE`.
@@ -46,6 +48,7 @@ impl Session {
         let id = self.id;
         let address = std::mem::take(&mut self.address);
         let viewpoint = std::mem::take(&mut self.viewpoint);
-        *self = Session { id, address, viewpoint, user, ..Session::default() };
+        let is_reserved = self.is_reserved;
+        *self = Session { id, address, viewpoint, user, is_reserved, ..Session::default() };
     }
 }

@@ -23,7 +23,7 @@ use slotward_node::execution::conn::{CloseReason, Conn, DetachedConnection, Take
 use slotward_node::execution::in_sync::WriteAcks;
 use slotward_node::execution::output_buffer;
 use slotward_node::execution::prepare::PreparedCommand;
-use slotward_node::execution::worker::{PooledScratch, Worker};
+use slotward_node::execution::worker::{Access, PooledScratch, Worker};
 use slotward_node::execution::writing::{self, deliver_pushes};
 use slotward_node::proxy::{forwarding, peers, relay};
 use slotward_node_base::platform::clock;
@@ -31,7 +31,6 @@ use slotward_node_base::platform::stream::{AcceptedSocket, Peer, Stream, poll_re
 use slotward_node_base::services::acl::Account;
 use slotward_node_base::services::client_buffers::Buffer;
 use slotward_node_base::services::clients::{Client, mark};
-use slotward_node_base::services::proxy::Endpoint;
 use slotward_resp::{CommandDecoder, Span};
 use slotward_uring::Ring;
 use tokio::io::AsyncReadExt;
@@ -115,7 +114,7 @@ impl From<CloseReason> for Exit {
 /// Serves a new connection until it ends or moves to another worker.
 pub(crate) async fn serve(
     worker: Rc<Worker>,
-    accepted: (AcceptedSocket, Option<Endpoint>),
+    accepted: (AcceptedSocket, Access),
     limiter: Rc<ConnectionLimiter>,
     ring: Option<Ring>,
 ) {
@@ -129,7 +128,7 @@ pub(crate) async fn serve(
 /// Registers a client and waits for its first input. Returns `None` if it has already ended.
 async fn open(
     worker: Rc<Worker>,
-    (accepted, endpoint): (AcceptedSocket, Option<Endpoint>),
+    (accepted, access): (AcceptedSocket, Access),
     limiter: Rc<ConnectionLimiter>,
     ring: Option<Ring>,
 ) -> Option<Connection> {
@@ -142,6 +141,14 @@ async fn open(
         .inspect_err(|error| tracing::warn!(%error, ?peer, "cannot serve a connection"))
         .ok()?;
     let client = register(&worker, &stream, peer);
+    let (endpoint, reservation) = match access {
+        Access::Direct => (None, None),
+        Access::Proxy(endpoint) => (Some(endpoint), None),
+        Access::Reserved(reservation) => {
+            reservation.attach(&client);
+            (None, Some(Box::new(reservation)))
+        }
+    };
     if let Some(endpoint) = endpoint.filter(|_| !node.is_cluster()) {
         let user = certificate_account(node, &stream)
             .map(|account| account.name.clone())
@@ -157,6 +164,7 @@ async fn open(
     let waker = std::future::poll_fn(|context| Poll::Ready(context.waker().clone())).await;
     let account = certificate_account(node, &stream).or_else(|| node.acl.implicit_account());
     let mut conn = Conn::new(client, account, waker);
+    conn.reservation = reservation;
     worker.subscribers.borrow_mut().register(&conn.mailbox);
     if let Some(endpoint) = endpoint.filter(|_| node.is_cluster()) {
         conn.start_proxy_session(endpoint);

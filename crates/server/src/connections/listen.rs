@@ -7,25 +7,21 @@ use std::os::unix::fs::{FileTypeExt, PermissionsExt};
 use std::os::unix::net::UnixListener;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::Duration;
 
-use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::net::{SocketAddrAny, SocketFlags, acceptfrom_with};
 use slotward_config::Settings;
 use slotward_node::Node;
-use slotward_node::execution::worker::Job;
+use slotward_node::execution::worker::{Access, Job};
 use slotward_node_base::platform::stream::AcceptedSocket;
 use slotward_node_base::services::proxy::Endpoint;
-use slotward_system::{SpareDescriptor, set_keepalive};
+use slotward_system::{DescriptorReserve, has_pending_connection, set_keepalive};
 use socket2::{Domain, Protocol, SockAddr, SockRef, Socket, Type};
 use tokio::io::unix::AsyncFd;
 use tokio::runtime::Handle;
 
+use crate::connections::gate::Gate;
 use crate::connections::proxy_ports::{self, ProxyListener};
 use crate::connections::tls;
-
-/// Unix socket connections allowed beyond `maxclients`, so that an administrator can still connect.
-const UNIX_EXTRA_CLIENTS: usize = 32;
 
 /// Minimum listen backlog, even if `tcp-backlog` is lower, as in every shipped `redis.conf`. The
 /// kernel drops connection attempts when the queue is full, and clients retry only after a second.
@@ -33,10 +29,6 @@ const BACKLOG_MIN: u32 = 4096;
 
 /// Nice value of the accept thread, so that workers get priority when CPUs are scarce.
 const ACCEPT_NICENESS: i32 = 10;
-
-const MAX_CLIENTS_REPLY: &[u8] = b"-ERR max number of clients reached\r\n";
-const PROTECTED_MODE_REPLY: &[u8] = b"-DENIED Protected mode is on and no password is set, so only clients on \
-    this machine are served. Set requirepass, or protected-mode no where the network is trusted.\r\n";
 
 /// A listening socket.
 #[derive(Debug)]
@@ -326,7 +318,7 @@ async fn accept_from<L: AsFd + AsRawFd>(
 ) -> io::Result<()> {
     // SAFETY: the `AsyncFd` owns the listener, and unregisters its descriptor before dropping it.
     let listener = unsafe { AsyncFd::register(listener)? };
-    let mut spare = SpareDescriptor::default();
+    let mut gate = Gate::new(node, endpoint, false);
     let mut in_a_row = 0;
     loop {
         let mut ready = listener.readable().await?;
@@ -337,28 +329,19 @@ async fn accept_from<L: AsFd + AsRawFd>(
             // `CONFIG SET` has closed the listener.
             Ok(Err(error)) if error.kind() == io::ErrorKind::InvalidInput => return Ok(()),
             Ok(Err(error)) => {
-                if reject_if_out_of_fds(
-                    node,
-                    &mut spare,
-                    listener.get_ref(),
-                    &error,
-                    MAX_CLIENTS_REPLY,
-                ) {
-                    continue;
-                }
-                tracing::warn!(%error, "cannot accept a connection");
-                tokio::time::sleep(Duration::from_millis(50)).await;
+                gate.recover(listener.get_ref(), &error).await;
                 continue;
             }
             Err(_would_block) => continue,
         };
-        if let Some(accepted) =
-            accepted(socket, peer).and_then(|accepted| admit(node, accepted, true))
+        let has_headroom = DescriptorReserve::has_headroom(&socket);
+        if let Some(accepted) = accepted(socket, peer)
+            && let Some((accepted, access)) = gate.admit(accepted, has_headroom).await
         {
-            dispatch(node, accepted, endpoint);
+            dispatch(node, accepted, access);
         }
         in_a_row += 1;
-        if is_drained(listener.get_ref()) {
+        if !has_pending_connection(listener.get_ref()) {
             ready.clear_ready();
             in_a_row = 0;
         } else if in_a_row >= node.live.load().settings.max_new_connections_per_cycle {
@@ -369,65 +352,10 @@ async fn accept_from<L: AsFd + AsRawFd>(
     }
 }
 
-/// Whether no connection is pending. Cheaper than a failing `accept`, which allocates a socket.
-fn is_drained(listener: &impl AsFd) -> bool {
-    poll(&mut [PollFd::new(listener, PollFlags::IN)], Some(&Timespec::default())) == Ok(0)
-}
-
-/// Rejects pending connections if `accept` failed for lack of file descriptors.
-pub(crate) fn reject_if_out_of_fds(
-    node: &Node,
-    spare: &mut SpareDescriptor,
-    listener: impl AsFd,
-    error: &io::Error,
-    reply: &[u8],
-) -> bool {
-    let refused = if SpareDescriptor::is_needed(error) { spare.refuse(listener, reply) } else { 0 };
-    node.stats.connections.fetch_add(refused, Ordering::Relaxed);
-    node.stats.connections_refused.fetch_add(refused, Ordering::Relaxed);
-    refused > 0
-}
-
-/// Returns the connection if it is admitted. Otherwise closes it, after an error reply if
-/// `send_error` is set.
-pub(crate) fn admit(
-    node: &Node,
-    accepted: AcceptedSocket,
-    send_error: bool,
-) -> Option<AcceptedSocket> {
-    let refuse = |accepted: AcceptedSocket, reason| {
-        node.stats.connections_refused.fetch_add(1, Ordering::Relaxed);
-        if send_error {
-            accepted.reject_with(reason);
-        }
-        None
-    };
-    let live = node.live.load();
-    node.stats.connections.fetch_add(1, Ordering::Relaxed);
-    let extra = if matches!(accepted, AcceptedSocket::Unix(..)) { UNIX_EXTRA_CLIENTS } else { 0 };
-    if node.clients.count() >= live.settings.maxclients as usize + extra {
-        return refuse(accepted, MAX_CLIENTS_REPLY);
-    }
-    if !may_connect(node, &live.settings, &accepted) {
-        return refuse(accepted, PROTECTED_MODE_REPLY);
-    }
-    Some(accepted)
-}
-
 /// Sends a connection to the next worker.
-pub(crate) fn dispatch(node: &Node, accepted: AcceptedSocket, endpoint: Option<Endpoint>) {
+pub(crate) fn dispatch(node: &Node, accepted: AcceptedSocket, access: Access) {
     node.clients.pending_count.fetch_add(1, Ordering::Relaxed);
-    node.send(NEXT_WORKER.fetch_add(1, Ordering::Relaxed), Job::Serve(accepted, endpoint));
-}
-
-/// Protected mode: without a password, only local clients are accepted.
-fn may_connect(node: &Node, settings: &Settings, accepted: &AcceptedSocket) -> bool {
-    match accepted {
-        AcceptedSocket::Tcp(_, peer) if settings.protected_mode && node.acl.is_default_nopass() => {
-            peer.ip().to_canonical().is_loopback()
-        }
-        _ => true,
-    }
+    node.send(NEXT_WORKER.fetch_add(1, Ordering::Relaxed), Job::Serve(accepted, access));
 }
 
 #[cfg(test)]

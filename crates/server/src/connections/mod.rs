@@ -2,6 +2,7 @@
 
 pub(crate) mod connection;
 pub(crate) mod connection_limit;
+mod gate;
 pub(crate) mod listen;
 pub(crate) mod proxy_ports;
 mod relocation;

@@ -11,18 +11,20 @@ use std::time::Duration;
 
 use slotward_config::{Config, Settings};
 use slotward_node::Node;
+use slotward_node::execution::worker::Access;
 use slotward_node_base::platform::clock;
 use slotward_node_base::platform::stream::AcceptedSocket;
 use slotward_node_base::platform::threads;
 use slotward_node_base::services::proxy::Endpoint;
 use slotward_node_base::services::tls::AcceptRuntime;
-use slotward_system::{SpareDescriptor, set_keepalive};
+use slotward_system::{DescriptorReserve, set_keepalive};
 use slotward_tls::{Handshakes, Session, is_tls_setting};
 use socket2::SockRef;
 use tokio::runtime::Handle;
 use tokio::task::AbortHandle;
 use tokio::time::timeout;
 
+use crate::connections::gate::Gate;
 use crate::connections::listen;
 
 /// Timeout for the TLS handshake.
@@ -130,7 +132,7 @@ async fn accept(
     threads: Vec<Handle>,
 ) {
     let mut handshakes = Handshakes::default();
-    let mut spare = SpareDescriptor::default();
+    let mut gate = Gate::new(&node, endpoint, true);
     for thread in threads.iter().cycle() {
         handshakes.wait_for_capacity().await;
         let accepted = match listener.accept().await {
@@ -140,18 +142,13 @@ async fn accept(
         let (stream, peer) = match accepted {
             Ok(accepted) => accepted,
             Err(error) => {
-                // No error reply is possible before the handshake.
-                if listen::reject_if_out_of_fds(&node, &mut spare, &listener, &error, b"") {
-                    continue;
-                }
-                tracing::warn!(%error, "cannot accept a connection");
-                tokio::time::sleep(Duration::from_millis(50)).await;
+                gate.recover(&listener, &error).await;
                 continue;
             }
         };
-        // Rejected clients get no error reply, which would require a handshake.
-        let Some(AcceptedSocket::Tcp(stream, peer)) =
-            listen::admit(&node, AcceptedSocket::Tcp(stream, peer), false)
+        let has_headroom = DescriptorReserve::has_headroom(&stream);
+        let Some((AcceptedSocket::Tcp(stream, peer), access)) =
+            gate.admit(AcceptedSocket::Tcp(stream, peer), has_headroom).await
         else {
             continue;
         };
@@ -163,12 +160,24 @@ async fn accept(
         }
         let node = node.clone();
         let handshake_task = thread.spawn(async move {
-            match handshake(&node, stream, peer).await {
-                Ok(accepted) => listen::dispatch(&node, accepted, endpoint),
+            let result = tokio::select! {
+                result = handshake(&node, stream, peer) => result,
+                () = replaced(&access) => return,
+            };
+            match result {
+                Ok(accepted) => listen::dispatch(&node, accepted, access),
                 Err(error) => node.network.security.failures.record(peer, &error),
             }
         });
         handshakes.add(handshake_task.abort_handle());
+    }
+}
+
+/// Completes if the connection is a reserved one, and another takes its place.
+async fn replaced(access: &Access) {
+    match access {
+        Access::Reserved(reservation) => reservation.replaced().await,
+        Access::Direct | Access::Proxy(_) => std::future::pending().await,
     }
 }
 

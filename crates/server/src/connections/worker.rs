@@ -124,10 +124,10 @@ async fn run(
             () = node.process.shutdown.stopping() => None,
         };
         match job {
-            Some(Job::Serve(accepted, endpoint)) => {
+            Some(Job::Serve(accepted, access)) => {
                 tokio::task::spawn_local(connection::serve(
                     worker.clone(),
-                    (accepted, endpoint),
+                    (accepted, access),
                     limiter.clone(),
                     ring.clone().filter(|_| should_use_ring(&node)),
                 ));

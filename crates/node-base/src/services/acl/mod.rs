@@ -10,6 +10,7 @@ pub mod draft;
 pub mod files;
 mod http_login;
 pub mod requirepass;
+mod usage;
 
 use std::collections::BTreeMap;
 use std::ops::Deref;
@@ -27,6 +28,7 @@ use crate::services::clients::{Client, Clients};
 use draft::Changes;
 pub use files::lines;
 pub use http_login::HttpLogin;
+pub use usage::Usage;
 
 /// Denial reasons, as named in `ACL LOG` and `INFO`.
 pub const REASONS: [&str; 5] = ["auth", "command", "key", "channel", "database"];
@@ -42,6 +44,8 @@ pub struct Account {
     pub unlimited: AtomicBool,
     /// Incremented when the permissions change.
     pub version: AtomicU64,
+    /// What its connections have passed on so far.
+    pub usage: Usage,
 }
 
 /// A user and its precomputed argument-independent permissions. These grow with the number of
@@ -75,6 +79,7 @@ impl Account {
             user: ArcSwap::from_pointee(user.into()),
             unlimited,
             version: AtomicU64::new(1),
+            usage: Usage::default(),
         })
     }
 
@@ -248,6 +253,11 @@ impl Acl {
             .values()
             .map(|account| (account.name.clone(), User::clone(&account.user.load())))
             .collect()
+    }
+
+    /// All accounts, by name.
+    pub fn accounts(&self) -> Vec<Arc<Account>> {
+        self.accounts.read().values().cloned().collect()
     }
 
     /// Whether the account still exists.

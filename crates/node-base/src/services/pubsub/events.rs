@@ -4,7 +4,7 @@ use slotward_commands::{Event, EventClass, Expiration};
 use slotward_config::Settings;
 use slotward_keyspace::{DbEvent, DbEvents, DbIndex};
 
-use super::{PubSub, Scope};
+use super::{Audience, PubSub, Scope};
 
 /// The enabled event classes; none unless a kind of channel is enabled.
 pub fn classes(settings: &Settings) -> EventClass {
@@ -21,53 +21,101 @@ pub fn classes(settings: &Settings) -> EventClass {
     }
 }
 
+/// Publishes the events of the enabled classes.
+#[derive(Clone, Copy)]
+pub struct Notifier<'a> {
+    pubsub: &'a PubSub,
+    enabled: EventClass,
+    reach: Reach,
+}
+
+/// Whether events go to the subscribers that listen to all shards.
+#[derive(Clone, Copy)]
+enum Reach {
+    Cluster,
+    /// Only if no other node of the cluster has reported them.
+    ClusterIfOrigin,
+    Node,
+}
+
 impl PubSub {
+    /// The notifier for changes that this node makes.
+    #[inline]
+    pub fn notifier(&self, enabled: EventClass) -> Notifier<'_> {
+        Notifier { pubsub: self, enabled, reach: Reach::Cluster }
+    }
+
+    /// The notifier for changes that come from a master, a slot move or another region.
+    #[inline]
+    pub fn replay_notifier(&self, enabled: EventClass) -> Notifier<'_> {
+        Notifier { pubsub: self, enabled, reach: Reach::ClusterIfOrigin }
+    }
+}
+
+impl Notifier<'_> {
+    /// Leaves out the subscribers that listen to all shards, if the condition holds.
+    #[must_use]
+    pub fn local_if(self, condition: bool) -> Self {
+        if condition { Notifier { reach: Reach::Node, ..self } } else { self }
+    }
+
     /// Publishes a key's event if its class is enabled. Call with the key's slot locked, so that
     /// events are ordered like the writes.
-    pub fn notify(
-        &self,
-        enabled: EventClass,
-        (class, name): (EventClass, &str),
-        db: DbIndex,
-        key: &[u8],
-    ) {
-        if !enabled.intersects(class) || !self.has_subscribers() {
+    pub fn notify(&self, (class, name): (EventClass, &str), db: DbIndex, key: &[u8]) {
+        if !self.enabled.intersects(class) || !self.pubsub.has_listeners() {
             return;
         }
-        if enabled.intersects(EventClass::KEYSPACE) {
-            self.publish_event("keyspace", db, &[key], name.as_bytes());
+        if self.enabled.intersects(EventClass::KEYSPACE) {
+            self.publish_event("keyspace", (db, key), &[key], name.as_bytes());
         }
-        if enabled.intersects(EventClass::KEYEVENT) {
-            self.publish_event("keyevent", db, &[name.as_bytes()], key);
+        if self.enabled.intersects(EventClass::KEYEVENT) {
+            self.publish_event("keyevent", (db, key), &[name.as_bytes()], key);
         }
     }
 
-    fn publish_event(&self, kind: &str, db: DbIndex, suffix: &[&[u8]], text: &[u8]) {
+    fn publish_event(
+        &self,
+        kind: &str,
+        (db, key): (DbIndex, &[u8]),
+        suffix: &[&[u8]],
+        text: &[u8],
+    ) {
         let mut channel = format!("__{kind}@{}__:", db.0).into_bytes();
         suffix.iter().for_each(|part| channel.extend_from_slice(part));
-        self.publish(Scope::Channel, &channel, text, || ());
+        let pubsub = self.pubsub;
+        if pubsub.has_subscribers() {
+            pubsub.publish_to(Audience::Node, Scope::Channel, &channel, text, || ());
+        }
+        let feeds = &pubsub.feeds;
+        let reaches_cluster = || match self.reach {
+            Reach::Cluster => true,
+            Reach::ClusterIfOrigin => feeds.is_origin_of(key),
+            Reach::Node => false,
+        };
+        if feeds.has_subscribers() && reaches_cluster() {
+            feeds.notify(key, &channel, text);
+        }
     }
 
     /// Publishes the events of a command.
-    pub(crate) fn notify_events(&self, enabled: EventClass, events: &[Event]) {
+    fn notify_events(&self, events: &[Event]) {
         for Event { class, name, db, key, fields } in events {
-            self.notify(enabled, (*class, name), *db, key);
+            self.notify((*class, name), *db, key);
             if !fields.is_empty() {
-                self.notify_fields(enabled, name, (*db, key), fields.iter().map(|field| &**field));
+                self.notify_fields(name, (*db, key), fields.iter().map(|field| &**field));
             }
         }
     }
 
     fn notify_fields<'f>(
         &self,
-        enabled: EventClass,
         name: &str,
         (db, key): (DbIndex, &[u8]),
         fields: impl Iterator<Item = &'f [u8]>,
     ) {
-        if !enabled.intersects(EventClass::SUBKEY_CHANNELS)
-            || !enabled.intersects(EventClass::HASH)
-            || !self.has_subscribers()
+        if !self.enabled.intersects(EventClass::SUBKEY_CHANNELS)
+            || !self.enabled.intersects(EventClass::HASH)
+            || !self.pubsub.has_listeners()
         {
             return;
         }
@@ -75,35 +123,34 @@ impl PubSub {
         let name = name.as_bytes();
         let fields = Vec::from_iter(fields);
         let list = Vec::from_iter(fields.iter().copied().map(with_length)).join(&b',');
-        if enabled.intersects(EventClass::SUBKEYSPACE) {
-            self.publish_event("subkeyspace", db, &[key], &[name, &list].join(&b'|'));
+        if self.enabled.intersects(EventClass::SUBKEYSPACE) {
+            self.publish_event("subkeyspace", (db, key), &[key], &[name, &list].join(&b'|'));
         }
-        if enabled.intersects(EventClass::SUBKEYEVENT) {
+        if self.enabled.intersects(EventClass::SUBKEYEVENT) {
             self.publish_event(
                 "subkeyevent",
-                db,
+                (db, key),
                 &[name],
                 &[&with_length(key)[..], &list].join(&b'|'),
             );
         }
         // A line break in the key would make the channel ambiguous.
-        if enabled.intersects(EventClass::SUBKEYSPACE_ITEM) && !key.contains(&b'\n') {
+        if self.enabled.intersects(EventClass::SUBKEYSPACE_ITEM) && !key.contains(&b'\n') {
             for field in fields {
-                self.publish_event("subkeyspaceitem", db, &[key, b"\n", field], name);
+                self.publish_event("subkeyspaceitem", (db, key), &[key, b"\n", field], name);
             }
         }
-        if enabled.intersects(EventClass::SUBKEYSPACE_EVENT) {
-            self.publish_event("subkeyspaceevent", db, &[name, b"|", key], &list);
+        if self.enabled.intersects(EventClass::SUBKEYSPACE_EVENT) {
+            self.publish_event("subkeyspaceevent", (db, key), &[name, b"|", key], &list);
         }
     }
 
     /// Publishes the events for an expired key or expired fields.
-    pub fn notify_expiration(&self, enabled: EventClass, expiration: &Expiration) {
+    pub fn notify_expiration(&self, expiration: &Expiration) {
         for event in expiration.events() {
-            self.notify(enabled, *event, expiration.db, expiration.key());
+            self.notify(*event, expiration.db, expiration.key());
             if event.0 == EventClass::HASH && expiration.command.as_args().len() > 2 {
                 self.notify_fields(
-                    enabled,
                     event.1,
                     (expiration.db, expiration.key()),
                     expiration.command.as_args().from(2).iter(),
@@ -113,12 +160,7 @@ impl PubSub {
     }
 
     /// Publishes the events of one command: those that the keyspace recorded, and the handler's.
-    pub fn notify_command(
-        &self,
-        enabled: EventClass,
-        (mut db_events, events): (DbEvents, &[Event]),
-        is_read: bool,
-    ) {
+    pub fn notify_command(&self, (mut db_events, events): (DbEvents, &[Event]), is_read: bool) {
         // As in Redis, `restore` precedes the events about the replaced value.
         let late = match events {
             [event] if event.name == "restore" => db_events
@@ -128,14 +170,14 @@ impl PubSub {
                 .collect(),
             _ => Vec::new(),
         };
-        self.notify_db_events(enabled, db_events, is_read);
-        self.notify_events(enabled, events);
-        self.notify_db_events(enabled, late, is_read);
+        self.notify_db_events(db_events, is_read);
+        self.notify_events(events);
+        self.notify_db_events(late, is_read);
     }
 
     /// Publishes the events recorded by a database view. Misses are included only if `is_read` is
     /// set.
-    fn notify_db_events(&self, enabled: EventClass, events: DbEvents, is_read: bool) {
+    fn notify_db_events(&self, events: DbEvents, is_read: bool) {
         let mut last_missed: Option<Box<[u8]>> = None;
         for (db_event, db, key) in events {
             let event = match db_event {
@@ -146,7 +188,7 @@ impl PubSub {
                 DbEvent::Overwritten => (EventClass::OVERWRITTEN, "overwritten"),
                 DbEvent::TypeChanged => (EventClass::TYPE_CHANGED, "type_changed"),
             };
-            self.notify(enabled, event, db, &key);
+            self.notify(event, db, &key);
             // Repeated lookups by one command count as one miss.
             last_missed = (db_event == DbEvent::Missed).then_some(key);
         }

@@ -72,7 +72,7 @@ impl Links {
     }
 
     /// Total capacity of the send buffers.
-    pub fn buffer_bytes(&self) -> usize {
+    pub(super) fn buffer_bytes(&self) -> usize {
         self.peers.lock().values().map(|peer| peer.send_buffer.lock().capacity()).sum()
     }
 

@@ -17,6 +17,7 @@ mod mailbox;
 pub mod message;
 pub mod push_queue;
 
+use crate::services::feeds::OutgoingFeeds;
 use crate::services::maintenance::Notification;
 use std::collections::HashMap;
 use std::rc::Rc;
@@ -33,7 +34,7 @@ pub use links::Links;
 pub use mailbox::Mailbox;
 pub use message::Invalidation;
 pub use message::Scope;
-pub use push_queue::{Delivery, LocalSubscribers, PushQueue, Receiver};
+pub use push_queue::{Audience, Delivery, LocalSubscribers, PushQueue, Receiver};
 
 /// Announces every topology change with its version and highest epoch. Clients fetch the topology
 /// itself with `CLUSTER SLOTS` or `CLUSTER SHARDS`.
@@ -102,6 +103,8 @@ pub struct PubSub {
     announced_topology: AtomicU64,
     /// Links to the cluster's other nodes.
     pub links: Links,
+    /// The feeds to the nodes whose clients listen to all shards.
+    pub feeds: OutgoingFeeds,
 }
 
 impl PubSub {
@@ -114,6 +117,7 @@ impl PubSub {
             subscriptions: AtomicUsize::new(0),
             announced_topology: AtomicU64::new(0),
             links: Links::default(),
+            feeds: OutgoingFeeds::default(),
         }
     }
 
@@ -134,6 +138,22 @@ impl PubSub {
     /// Publishes a message to local subscribers and returns their number. `log` runs under the
     /// channel's lock, so it is called in channel order.
     pub fn publish(&self, scope: Scope, channel: &[u8], text: &[u8], log: impl FnOnce()) -> usize {
+        self.publish_to(Audience::All, scope, channel, text, log)
+    }
+
+    /// Publishes a message to the subscribers that listen to all shards.
+    pub fn publish_cluster_event(&self, channel: &[u8], text: &[u8]) {
+        self.publish_to(Audience::Cluster, Scope::Channel, channel, text, || ());
+    }
+
+    fn publish_to(
+        &self,
+        audience: Audience,
+        scope: Scope,
+        channel: &[u8],
+        text: &[u8],
+        log: impl FnOnce(),
+    ) -> usize {
         assert!(scope != Scope::Pattern, "cannot publish to a pattern");
         let mut shard = self.shard(channel).lock();
         log();
@@ -142,14 +162,14 @@ impl PubSub {
         }
         let mut receivers = 0;
         if let Some((name, by_worker)) = shard.names(scope).get_key_value(channel) {
-            receivers += self.send(scope, name, by_worker, None, channel, text);
+            receivers += self.send(audience, scope, name, by_worker, channel, text);
         }
         if scope == Scope::Channel {
             let patterns = self.patterns.read();
             for (pattern, by_worker) in patterns.iter() {
                 if glob_match(pattern, channel) {
                     let scope = Scope::Pattern;
-                    receivers += self.send(scope, pattern, by_worker, Some(pattern), channel, text);
+                    receivers += self.send(audience, scope, pattern, by_worker, channel, text);
                 }
             }
         }
@@ -158,18 +178,20 @@ impl PubSub {
 
     fn send(
         &self,
+        audience: Audience,
         scope: Scope,
         name: &Arc<[u8]>,
         by_worker: &WorkerCounts,
-        pattern: Option<&[u8]>,
         channel: &[u8],
         text: &[u8],
     ) -> usize {
+        let pattern = (scope == Scope::Pattern).then_some(&**name);
         let body = message::message(pattern, scope, channel, text);
         for (worker, _) in &by_worker.0 {
             let name = Arc::clone(name);
             let body = body.clone();
-            self.push_queues[usize::from(*worker)].put(Delivery::Message { scope, name, body });
+            let delivery = Delivery::Message { audience, scope, name, body };
+            self.push_queues[usize::from(*worker)].put(delivery);
         }
         by_worker.total()
     }
@@ -178,6 +200,17 @@ impl PubSub {
     #[inline]
     pub fn has_subscribers(&self) -> bool {
         self.subscriptions.load(Ordering::Relaxed) > 0
+    }
+
+    /// Whether anybody may want keyspace notifications, on this node or another.
+    #[inline]
+    pub fn has_listeners(&self) -> bool {
+        self.has_subscribers() || self.feeds.has_subscribers()
+    }
+
+    /// The memory of the buffers for other nodes.
+    pub fn link_buffer_bytes(&self) -> usize {
+        self.links.buffer_bytes() + self.feeds.buffer_bytes()
     }
 
     /// Waits until the workers' queues are no longer congested. This applies backpressure to fast

@@ -24,11 +24,34 @@ const CONGESTED_BYTES: u64 = 32 << 20;
 /// Queue capacity kept after a burst.
 const RETAINED_DELIVERIES: usize = 4096;
 
+/// The subscribers that a message is for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Audience {
+    /// All of them.
+    All,
+    /// Those that receive this node's keyspace notifications.
+    Node,
+    /// Those that receive the keyspace notifications of all shards.
+    Cluster,
+}
+
+impl Audience {
+    fn includes(self, client: &Client) -> bool {
+        match self {
+            Audience::All => true,
+            Audience::Node => !client.has_flag(mark::CLUSTER_EVENTS),
+            Audience::Cluster => client.has_flag(mark::CLUSTER_EVENTS),
+        }
+    }
+}
+
 /// An item for the connections of one worker.
 #[derive(Debug, Clone)]
 pub enum Delivery {
-    /// A message for all subscribers of a channel or pattern.
+    /// A message for the subscribers of a channel or pattern.
     Message {
+        /// Which of them get it.
+        audience: Audience,
         /// The kind of subscription.
         scope: Scope,
         /// The channel or pattern.
@@ -201,9 +224,11 @@ impl LocalSubscribers {
     /// Delivers an item to its recipients' mailboxes and returns their number.
     fn deliver(&self, delivery: &Delivery, limit: &BufferLimit) -> usize {
         match delivery {
-            Delivery::Message { scope, name, body } => {
+            Delivery::Message { audience, scope, name, body } => {
                 let Some(subscribers) = self.subscribers[scope.index()].get(name) else { return 0 };
-                subscribers.values().for_each(|mailbox| mailbox.put(body, limit));
+                for mailbox in subscribers.values().filter(|it| audience.includes(it.client())) {
+                    mailbox.put(body, limit);
+                }
                 subscribers.len()
             }
             Delivery::Invalidated { client, redirected, keys } => {

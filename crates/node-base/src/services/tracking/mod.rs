@@ -7,6 +7,8 @@
 //! Changes are collected on the writing thread and sent when the operation (or transaction) ends,
 //! while its slots are still locked: [`Tracking::flush`].
 //!
+//! The clients of another node's proxy port are [`RemoteReader`]s, whose invalidations go to a feed.
+//!
 //! **Invariants:** a read is tracked under the same slot lock, so no later change is missed; a
 //! client's replies and invalidations stay in order, since both use its connection; a key is in the
 //! table with its readers or not at all.
@@ -21,6 +23,7 @@ use std::sync::atomic::{AtomicUsize, Ordering, fence};
 use parking_lot::RwLock;
 use slotward_commands::SizeLimit;
 use slotward_keyspace::{Keyspace, Listener};
+use slotward_proxy::RemoteReader;
 use slotward_types::Slot;
 
 use crate::services::clients::{Client, Clients, mark};
@@ -111,9 +114,9 @@ pub struct Tracking {
     connections: Arc<Clients>,
     pubsub: Arc<PubSub>,
     /// The number of tracking clients.
-    pub clients: AtomicUsize,
+    clients: AtomicUsize,
     /// The clients that have read each key.
-    pub table: Table,
+    table: Table,
     /// `BCAST` clients by prefix.
     prefixes: RwLock<BTreeMap<Box<[u8]>, BTreeSet<u64>>>,
 }
@@ -192,6 +195,19 @@ impl Tracking {
         self.prefixes.read().len()
     }
 
+    /// Counts a client that has enabled tracking.
+    pub fn add_client(&self) {
+        self.clients.fetch_add(1, Ordering::SeqCst);
+    }
+
+    /// Undoes [`Tracking::add_client`].
+    pub fn remove_client(&self) {
+        if self.clients.fetch_sub(1, Ordering::SeqCst) == 1 {
+            // No tracking clients remain.
+            self.table.slots().into_iter().for_each(|slot| self.invalidate_slot(slot));
+        }
+    }
+
     /// Subscribes a broadcasting client to a prefix.
     pub fn add_prefix(&self, client: u64, prefix: &[u8]) {
         let mut prefixes = self.prefixes.write();
@@ -216,14 +232,12 @@ impl Tracking {
 
 impl Tracking {
     /// Tracks a key that a client has read. The key's slot must be locked.
-    pub fn track_key(&self, slot: Slot, key: &[u8], client: &Client) {
-        self.table.add(
-            slot,
-            key,
-            client.id,
-            |reader| self.connections.get(reader).is_some(),
-            || self.keyspace.listen(slot, true),
-        );
+    pub fn track_key(&self, slot: Slot, key: &[u8], reader: u64) {
+        let is_connected = |reader| match RemoteReader::from_id(reader) {
+            Some(remote) => self.pubsub.feeds.has_reader(remote),
+            None => self.connections.get(reader).is_some(),
+        };
+        self.table.add(slot, key, reader, is_connected, || self.keyspace.listen(slot, true));
     }
 
     /// Takes this thread's pending invalidations while its operation is suspended and others run.
@@ -245,6 +259,11 @@ impl Tracking {
     fn flush_pending(&self) {
         let pending = PENDING.take();
         for (key, readers, actor) in pending.keys {
+            // A remote reader is the actor only under `NOLOOP`.
+            let others = readers.iter().filter(|reader| **reader != actor);
+            for remote in others.filter_map(|reader| RemoteReader::from_id(*reader)) {
+                self.pubsub.feeds.invalidate(remote, vec![key.to_vec()]);
+            }
             let keys = Invalidation::new(Some(Box::new([key])));
             for client in readers.iter().filter_map(|reader| self.connections.get(*reader)) {
                 // A client that switched to `BCAST` must not be notified twice.
@@ -259,10 +278,8 @@ impl Tracking {
             self.broadcast_prefix(prefix, keys);
         }
         if pending.all_keys {
-            let all = Invalidation::new(None);
-            for client in self.connections.all() {
-                self.send_invalidation(&client, all.clone());
-            }
+            self.flush_caches(|_| true);
+            self.pubsub.feeds.invalidate_all();
         }
         for slot in pending.slots {
             self.table.close_if_empty(slot, || self.keyspace.listen(slot, false));
@@ -272,6 +289,9 @@ impl Tracking {
     fn broadcast_prefix(&self, prefix: &[u8], keys: &BTreeMap<Box<[u8]>, u64>) {
         let all = Invalidation::new(Some(keys.keys().cloned().collect()));
         let clients = self.prefixes.read().get(prefix).cloned().unwrap_or_default();
+        for remote in clients.iter().filter_map(|client| RemoteReader::from_id(*client)) {
+            self.broadcast_to_remote(remote, keys);
+        }
         for client in clients.into_iter().filter_map(|client| self.connections.get(client)) {
             let skips_own =
                 client.has_flag(mark::NO_LOOP) && keys.values().any(|actor| *actor == client.id);
@@ -284,6 +304,35 @@ impl Tracking {
             if !others.is_empty() {
                 self.send_invalidation(&client, Invalidation::new(Some(others)));
             }
+        }
+    }
+
+    /// Every node knows the reader's prefixes, but only one must report a change. A client that reads
+    /// from replicas also needs theirs: it may have cached the old value after the master's report.
+    fn broadcast_to_remote(&self, reader: RemoteReader, keys: &ChangedKeys) {
+        let feeds = &self.pubsub.feeds;
+        let keys = keys.iter().filter(|(key, actor)| {
+            **actor != reader.id() && (reader.reads_replicas() || feeds.is_origin_of(key))
+        });
+        let keys: Vec<_> = keys.map(|(key, _)| key.to_vec()).collect();
+        if !keys.is_empty() {
+            feeds.invalidate(reader, keys);
+        }
+    }
+
+    /// Passes another node's invalidation on to a client. `None` invalidates all keys.
+    pub fn forward_invalidation(&self, client: u64, keys: Option<Vec<Vec<u8>>>) {
+        if let Some(client) = self.connections.get(client) {
+            let keys = keys.map(|keys| keys.into_iter().map(Vec::into_boxed_slice).collect());
+            self.send_invalidation(&client, Invalidation::new(keys));
+        }
+    }
+
+    /// Invalidates all keys for the tracking clients that pass a filter.
+    pub fn flush_caches(&self, filter: impl Fn(&Client) -> bool) {
+        let all = Invalidation::new(None);
+        for client in self.connections.all().iter().filter(|client| filter(client)) {
+            self.send_invalidation(client, all.clone());
         }
     }
 
@@ -386,7 +435,7 @@ mod tests {
         reader.set_flag(mark::TRACKING, true);
         tracking.clients.fetch_add(1, Ordering::Relaxed);
         let slot = slot_of(b"key");
-        tracking.track_key(slot, b"key", &reader);
+        tracking.track_key(slot, b"key", reader.id);
         assert_eq!((tracking.keys(), tracking.items()), (1, 1));
         tracking.changed(slot, b"other", 0);
         tracking.flush();
@@ -406,7 +455,7 @@ mod tests {
         let reader = connections.register(-1, Peer::Named("".into()), UnixMillis(0), 0);
         tracking.clients.fetch_add(1, Ordering::Relaxed);
         for key in [b"a", b"b", b"c"] {
-            tracking.track_key(slot_of(key), key, &reader);
+            tracking.track_key(slot_of(key), key, reader.id);
         }
         tracking.enforce_limit(0, SizeLimit::NONE);
         assert_eq!(tracking.keys(), 3, "there is no limit");

@@ -22,7 +22,7 @@ type Shard = HashMap<Slot, Keys>;
 
 /// The tracking table. Slots without tracked keys have no entry.
 #[derive(Debug)]
-pub struct Table {
+pub(super) struct Table {
     shards: Box<[Mutex<Shard>]>,
     keys: AtomicUsize,
     items: AtomicUsize,
@@ -139,7 +139,7 @@ impl Table {
     }
 
     /// The slots with keys.
-    pub fn slots(&self) -> Vec<Slot> {
+    pub(super) fn slots(&self) -> Vec<Slot> {
         self.shards
             .iter()
             .flat_map(|shard| shard.lock().keys().copied().collect::<Vec<_>>())

@@ -22,8 +22,11 @@ const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(1);
 /// The interval at which a queried node polls its version.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// The kinds of state that data commands depend on, with their names in the query.
-const AWAITED_KINDS: [(SharedStateKind, &str); 2] =
-    [(SharedStateKind::Functions, "functions"), (SharedStateKind::Indexes, "indexes")];
+const AWAITED_KINDS: [(SharedStateKind, &str); 3] = [
+    (SharedStateKind::Functions, "functions"),
+    (SharedStateKind::Indexes, "indexes"),
+    (SharedStateKind::Settings, "settings"),
+];
 
 /// The version in effect on this node.
 pub(super) fn applied_version(node: &Node, kind: SharedStateKind) -> u64 {

@@ -68,6 +68,9 @@ impl ExecutionContext<'_> {
         if origin.runs(Check::Permissions) {
             self.check_permissions(origin, request)?;
         }
+        if origin.runs(Check::Reserved) && self.conn.reservation.is_some() {
+            self.check_reserved(request)?;
+        }
         if origin.runs(Check::Subscriber) {
             self.check_subscriber(request)?;
         }

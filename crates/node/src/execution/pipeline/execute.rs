@@ -116,7 +116,7 @@ impl ExecutionContext<'_> {
         };
         // `call.db` is configured in place, which saves two copies.
         let db = &mut call.db;
-        db.set_actor(self.conn.client.id);
+        db.set_actor(self.conn.client.writer_id());
         if !request.writes() {
             db.allow_hidden_members();
         }

@@ -14,6 +14,8 @@ pub(crate) enum Check {
     Nesting,
     /// Authentication and ACLs.
     Permissions,
+    /// A connection beyond `maxclients` is only for administration.
+    Reserved,
     /// A subscribed RESP2 connection accepts only a few commands.
     Subscriber,
     /// Commands are refused while a script exceeds its time limit.
@@ -137,7 +139,14 @@ const RUNS_LATER: Omission = (
     "It takes no locks, and is admitted again before it runs",
 );
 const CLIENT_HAS_PASSED: Omission = (
-    &[Check::Subscriber, Check::Busy, Check::Barrier, Check::RoutingUnlocked, Check::FreeMemory],
+    &[
+        Check::Reserved,
+        Check::Subscriber,
+        Check::Busy,
+        Check::Barrier,
+        Check::RoutingUnlocked,
+        Check::FreeMemory,
+    ],
     "The client's own command has passed these",
 );
 const CALLER_HOLDS_LOCKS: Omission = (

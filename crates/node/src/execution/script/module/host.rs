@@ -92,7 +92,7 @@ impl ModuleHost<'_, '_> {
             policy,
             limits,
         );
-        db.set_actor(context.conn.client.id);
+        db.set_actor(context.conn.client.writer_id());
         db.set_access_tracking(false);
         work(&mut db, &keyspace.key(name))
     }
@@ -370,12 +370,8 @@ impl Host for ModuleHost<'_, '_> {
 
     fn notify(&mut self, class: EventClass, event: &str, key: &[u8]) {
         let context = &self.script.context;
-        context.node.pubsub.notify(
-            context.admission.live.data.notify,
-            (class, event),
-            context.conn.db,
-            key,
-        );
+        let notifier = context.node.pubsub.notifier(context.admission.live.data.notify);
+        notifier.notify((class, event), context.conn.db, key);
     }
 
     fn situation(&self) -> Situation {

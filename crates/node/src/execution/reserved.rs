@@ -1,0 +1,61 @@
+//! What a connection beyond `maxclients` may run.
+
+use std::sync::atomic::Ordering;
+
+use slotward_commands::{Flags, Group};
+use slotward_node_base::services::reserved_connections::Rank;
+use slotward_system::DescriptorReserve;
+
+use crate::execution::conn::Conn;
+use crate::execution::context::ExecutionContext;
+use crate::execution::pipeline::{Check, Request, Stop};
+use crate::node::Node;
+
+/// The error for a client that gets no connection.
+pub const MAX_CLIENTS: &str = "ERR max number of clients reached";
+
+impl Conn {
+    /// Makes a reserved connection an ordinary one if there is room again. If there is not, closes it
+    /// after the reply and returns `false`.
+    pub fn leave_reserve(&mut self, node: &Node) -> bool {
+        if self.reservation.is_none() {
+            return true;
+        }
+        let has_room = node.clients.count() <= node.live.load().settings.maxclients as usize
+            && self.client.dup_socket().is_some_and(|it| DescriptorReserve::has_headroom(&it));
+        if has_room {
+            self.reservation = None;
+        } else {
+            node.stats.connections_refused.fetch_add(1, Ordering::Relaxed);
+            self.closing = true;
+        }
+        has_room
+    }
+}
+
+impl ExecutionContext<'_> {
+    /// Refuses an application's commands on a reserved connection.
+    #[cold]
+    pub(crate) fn check_reserved(&mut self, request: &Request<'_>) -> Result<(), Stop> {
+        let conn = &mut *self.conn;
+        let Some(reservation) = &conn.reservation else { return Ok(()) };
+        // Another node sets a fence before it sends the keys of a migrating slot.
+        if conn.account.is_some() && (conn.client.is_operator() || conn.fence.is_some()) {
+            reservation.raise(Rank::Operator);
+            return Ok(());
+        }
+        if request.info.flags.contains(Flags::ADMIN) {
+            reservation.raise(Rank::Administrator);
+            return Ok(());
+        }
+        let row = self.node.commands.registry().command(request.id);
+        let is_administration =
+            matches!(row.group, Group::Connection | Group::Server | Group::Cluster)
+                && !row.selects_database
+                && request.slots.is_empty();
+        if is_administration || conn.leave_reserve(self.node) {
+            return Ok(());
+        }
+        Err(Stop::reject(Check::Reserved, MAX_CLIENTS))
+    }
+}
