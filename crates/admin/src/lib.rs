@@ -213,6 +213,38 @@ impl ImportCommand {
     }
 }
 
+/// `slotward delete`.
+#[derive(Debug, Args)]
+pub struct DeleteCommand {
+    #[command(flatten)]
+    access: Access,
+    #[command(flatten)]
+    options: transfer::sweep::Options,
+}
+
+impl DeleteCommand {
+    /// Runs the command, and prints its result.
+    pub fn run(&self) -> ExitCode {
+        run_connected(&self.access, Target::Explicit, &self.options, transfer::sweep::delete)
+    }
+}
+
+/// `slotward expire`.
+#[derive(Debug, Args)]
+pub struct ExpireCommand {
+    #[command(flatten)]
+    access: Access,
+    #[command(flatten)]
+    options: transfer::sweep::ExpireOptions,
+}
+
+impl ExpireCommand {
+    /// Runs the command, and prints its result.
+    pub fn run(&self) -> ExitCode {
+        run_connected(&self.access, Target::Explicit, &self.options, transfer::sweep::expire)
+    }
+}
+
 /// `slotward status`.
 #[derive(Debug, Args)]
 pub struct StatusCommand {

@@ -65,6 +65,10 @@ enum Command {
     Export(Box<admin::ExportCommand>),
     /// Load keys from JSON Lines into a node or cluster
     Import(Box<admin::ImportCommand>),
+    /// Delete the keys that match a pattern, on all shards
+    Delete(Box<admin::DeleteCommand>),
+    /// Set the TTL of the keys that match a pattern, on all shards
+    Expire(Box<admin::ExpireCommand>),
     /// Move a running Redis, Valkey or Slotward deployment into another one
     Migrate(Box<admin::MigrateCommand>),
     /// Back up a whole cluster, once or continuously with --follow
@@ -122,6 +126,8 @@ fn main() -> ExitCode {
             Command::Status(command) => command.run(),
             Command::Doctor(command) => command.run(),
             Command::Profile(command) => command.run(),
+            Command::Delete(command) => command.run(),
+            Command::Expire(command) => command.run(),
             Command::Export(command) => command.run(),
             Command::Import(command) => command.run(),
             Command::Migrate(command) => command.run(),

@@ -5,6 +5,7 @@ use std::io;
 use slotward_client::cluster::{Redirect, has_host_names, use_preferred_endpoints, with_host};
 use slotward_resp::info::field;
 use slotward_resp::{ErrorCode, Value, encode_command};
+use slotward_topology::SlotRanges;
 use slotward_topology::cluster_nodes::{self, NodeLine};
 use slotward_types::{Slot, tag_of};
 
@@ -18,6 +19,13 @@ pub struct Master {
     pub slots: Vec<(u16, u16)>,
     /// `HOST:PORT`.
     pub address: String,
+}
+
+impl Master {
+    pub(crate) fn slot_ranges(&self) -> SlotRanges {
+        let numbers = self.slots.iter().flat_map(|(first, last)| *first..=*last);
+        numbers.filter_map(|number| Slot::new(number.into()).ok()).collect()
+    }
 }
 
 #[derive(Debug, Default)]

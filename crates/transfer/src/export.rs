@@ -95,8 +95,7 @@ impl Exporter {
 
     /// The number of keys in the database, if available.
     pub async fn total_keys(&mut self) -> Option<u64> {
-        let sizes = self.router.broadcast(&[b"DBSIZE"]).await.ok()?;
-        sizes.iter().map(|size| size.as_integer().map(i64::unsigned_abs)).sum()
+        self.router.total_keys().await
     }
 
     /// Whether other databases are known to hold keys.
@@ -215,6 +214,6 @@ impl Exporter {
 }
 
 /// Whether a key pattern, rather than a command rule, denied the request.
-fn is_key_denied(reply: &Value) -> bool {
+pub(crate) fn is_key_denied(reply: &Value) -> bool {
     matches!(reply, Value::Error(text) if KnownError::KeyDenied.matches(text))
 }

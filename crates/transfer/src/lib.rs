@@ -1,4 +1,5 @@
-//! Export and import of keys as JSON Lines, for the command line and the console.
+//! Export and import of keys as JSON Lines, and deletion or expiry by pattern, for the command line and
+//! the console.
 //!
 //! Works as an ordinary client of a node, a group or a cluster. Files and progress displays belong to
 //! the caller.
@@ -17,6 +18,7 @@ mod read;
 mod record;
 mod router;
 mod scan;
+mod sweep;
 
 pub use discovery::{Master, probe_masters};
 pub use export::{ExportCounts, Exporter};
@@ -24,6 +26,7 @@ pub use import::{ImportCounts, Importer, Line};
 pub use memory::{KEY_OVERHEAD_BYTES, NoRoom, NodeMemory, parse_slot_stats};
 pub use router::{Endpoint, Router};
 pub use scan::Selection;
+pub use sweep::{Action, Sweep, SweepCounts};
 
 /// Why a transfer stopped.
 #[derive(Debug, thiserror::Error)]

@@ -1,7 +1,7 @@
 //! The connections to the masters of a deployment.
 
 use std::borrow::Cow;
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::io;
 use std::time::{Duration, Instant};
 
@@ -56,8 +56,9 @@ pub struct Router {
     pub(crate) layout: Layout,
     /// With the time of their last use.
     links: HashMap<String, (Link, Instant)>,
-    /// The number of connections that have broken.
-    pub(crate) disconnects: u64,
+    /// The nodes to which a connection has broken.
+    pub(crate) broken: BTreeSet<String>,
+    pub(crate) reply_timeout: Duration,
 }
 
 impl Router {
@@ -66,8 +67,13 @@ impl Router {
     /// # Errors
     /// If no seed is reachable, or the login fails.
     pub async fn connect(endpoint: Endpoint) -> Result<Router, Error> {
-        let mut router =
-            Router { endpoint, layout: Layout::default(), links: HashMap::new(), disconnects: 0 };
+        let mut router = Router {
+            endpoint,
+            layout: Layout::default(),
+            links: HashMap::new(),
+            broken: BTreeSet::new(),
+            reply_timeout: REPLY_TIMEOUT,
+        };
         router.refresh().await?;
         Ok(router)
     }
@@ -110,6 +116,12 @@ impl Router {
         Ok(replies)
     }
 
+    /// The number of keys in the database, if available.
+    pub(crate) async fn total_keys(&mut self) -> Option<u64> {
+        let sizes = self.broadcast(&[b"DBSIZE"]).await.ok()?;
+        sizes.iter().map(|size| size.as_integer().map(i64::unsigned_abs)).sum()
+    }
+
     /// A node's memory, which counts as unlimited if the user may not run `INFO`.
     pub(crate) async fn memory(&mut self, address: &str) -> Result<NodeMemory, Error> {
         let info = match self.call(address, &[b"INFO"]).await? {
@@ -128,7 +140,7 @@ impl Router {
         Ok(all)
     }
 
-    /// Runs reads, and repeats them if a connection breaks.
+    /// Runs commands that are safe to repeat, and repeats them if a connection breaks.
     pub(crate) async fn read(&mut self, requests: &[Request]) -> Result<Vec<Value>, Error> {
         let started = Instant::now();
         loop {
@@ -188,9 +200,9 @@ impl Router {
             Some((link, _)) => link,
             None => self.endpoint.open_database(address).await?,
         };
-        let replies = timeout(REPLY_TIMEOUT, link.pipeline(bytes, count)).await;
+        let replies = timeout(self.reply_timeout, link.pipeline(bytes, count)).await;
         let replies = replies.map_err(io::Error::from).flatten().map_err(|error| {
-            self.disconnects += 1;
+            self.broken.insert(address.to_owned());
             let is_closed = error.kind() == io::ErrorKind::UnexpectedEof;
             let error =
                 if is_closed { io::Error::other("the connection was closed") } else { error };
@@ -248,11 +260,13 @@ impl Endpoint {
         let wire = wire.map_err(io::Error::from).flatten().map_err(broken)?;
         let mut link =
             RespClient::new(wire, CONNECT_TIMEOUT).with_max_reply_bytes(self.value_bytes_max);
-        let Some((user, password)) = &self.login else { return Ok(link) };
-        match link.log_in_if_required(user, password).await.map_err(broken)? {
-            Some(refusal) => Err(Error::Reply(format!("{refusal} (node {address})."))),
-            None => Ok(link),
+        if let Some((user, password)) = &self.login
+            && let Some(refusal) = link.log_in_if_required(user, password).await.map_err(broken)?
+        {
+            return Err(Error::Reply(format!("{refusal} (node {address}).")));
         }
+        link.request(slotward_client::NAME_TOOL).await.map_err(broken)?;
+        Ok(link)
     }
 
     async fn open_database(&self, address: &str) -> Result<Link, Error> {

@@ -1,14 +1,19 @@
-//! Lists the keys to export. A scan returns every key that exists throughout, or fails.
+//! Lists keys. A scan returns every key that exists throughout, or fails.
+
+use std::collections::VecDeque;
 
 use slotward_resp::{ErrorCode, Value, encode_command};
-use slotward_topology::cluster_nodes;
+use slotward_topology::{SlotRanges, cluster_nodes};
 use slotward_types::{Slot, glob_match, tag_of};
 
 use crate::Error;
 use crate::discovery::Master;
 use crate::router::{Router, checked, key_command};
 
-/// The keys to export.
+/// The keys that one call examines.
+pub(crate) const COUNT: u64 = 1000;
+
+/// The keys to list.
 #[derive(Debug, Clone)]
 pub enum Selection {
     /// All keys that pass the filters.
@@ -32,6 +37,8 @@ pub(crate) struct Scan {
 enum Method {
     /// `CLUSTERSCAN` follows slots through failovers and moves.
     BySlot,
+    /// The same for all slots or for one, and the caller looks out for migrating slots.
+    Unchecked(Option<Slot>),
     /// `SCAN` on each master requires an unchanged topology.
     ByNode { masters: Vec<Master>, index: usize },
 }
@@ -41,12 +48,34 @@ impl Scan {
         let mut method = Method::ByNode { masters: router.layout.masters.clone(), index: 0 };
         if router.layout.is_cluster && matches!(selection, Selection::Matching { .. }) {
             check_slots(router).await?;
-            let reply = router.read(&[key_command("CLUSTERSCAN", b"0", &[])]).await?;
-            if reply[0].as_array().is_some() {
+            if has_cluster_scan(router).await? {
                 method = Method::BySlot;
             }
         }
         Ok(Scan { selection, cursor: b"0".to_vec(), method, is_finished: false })
+    }
+
+    /// Scans that together cover at least these slots. They miss keys that migrate one by one.
+    pub(crate) async fn of_slots(
+        router: &mut Router,
+        selection: &Selection,
+        slots: &SlotRanges,
+    ) -> Result<VecDeque<Scan>, Error> {
+        let scan = |method| Scan {
+            selection: selection.clone(),
+            cursor: b"0".to_vec(),
+            method,
+            is_finished: false,
+        };
+        if !router.layout.is_cluster || !has_cluster_scan(router).await? {
+            return Ok(
+                [scan(Method::ByNode { masters: router.layout.masters.clone(), index: 0 })].into()
+            );
+        }
+        Ok(match *slots == SlotRanges::full() {
+            true => [scan(Method::Unchecked(None))].into(),
+            false => slots.slots().map(|slot| scan(Method::Unchecked(Some(slot)))).collect(),
+        })
     }
 
     pub(crate) fn matches(&self, key: &[u8]) -> bool {
@@ -61,7 +90,13 @@ impl Scan {
         if self.is_finished {
             return Ok(None);
         }
-        let mut options: Vec<&[u8]> = vec![b"COUNT", b"1000"];
+        let count = COUNT.to_string();
+        let only_slot = match self.method {
+            Method::Unchecked(slot) => slot.map(|slot| slot.to_string()),
+            _ => None,
+        };
+        let mut options: Vec<&[u8]> = vec![b"COUNT", count.as_bytes()];
+        options.extend(only_slot.iter().flat_map(|slot| [b"SLOT", slot.as_bytes()]));
         match &self.selection {
             Selection::Key(key) => {
                 self.is_finished = true;
@@ -75,7 +110,7 @@ impl Scan {
             }
         }
         let reply = checked(match &self.method {
-            Method::BySlot => {
+            Method::BySlot | Method::Unchecked(_) => {
                 router.read(&[key_command("CLUSTERSCAN", &self.cursor, &options)]).await?.remove(0)
             }
             Method::ByNode { masters, index } => {
@@ -94,11 +129,15 @@ impl Scan {
     }
 
     async fn on_cursor_end(&mut self, router: &mut Router) -> Result<(), Error> {
+        if matches!(self.method, Method::Unchecked(_)) {
+            self.is_finished = true;
+            return Ok(());
+        }
         router.refresh().await?;
         self.is_finished = match &mut self.method {
-            Method::BySlot => true,
+            Method::BySlot | Method::Unchecked(_) => true,
             Method::ByNode { masters, .. }
-                if *masters != router.layout.masters || router.disconnects > 0 =>
+                if *masters != router.layout.masters || !router.broken.is_empty() =>
             {
                 let why =
                     "a master or its slots changed, so the scan may have missed keys: try again";
@@ -113,35 +152,50 @@ impl Scan {
     }
 }
 
-/// Checks that each slot's keys are on exactly one master.
-async fn check_slots(router: &mut Router) -> Result<(), Error> {
-    (0..Slot::COUNT).try_for_each(|slot| router.master_of(slot).map(drop))?;
-    let replies = router.broadcast(&[b"CLUSTER", b"NODES"]).await?;
-    let mut lines = replies.iter().filter_map(Value::as_str).flat_map(cluster_nodes::parse);
-    let mut migrating = lines.find_map(|line| line.migrating.first().copied());
-    if migrating.is_none() && replies.iter().any(|reply| reply.error_code().is_some()) {
-        migrating = probe_migrating(router).await?;
-    }
-    match migrating {
-        Some(slot) => Err(Error::Unavailable(format!(
-            "slot {slot} is being moved key by key, so a scan may miss keys: finish the move first"
-        ))),
-        None => Ok(()),
-    }
+async fn has_cluster_scan(router: &mut Router) -> Result<bool, Error> {
+    let reply = router.read(&[key_command("CLUSTERSCAN", b"0", &[])]).await?;
+    Ok(reply[0].as_array().is_some())
 }
 
-/// Finds a migrating slot for a user who may not read the topology: only in such a slot does a
+/// Checks that each slot's keys are on exactly one master.
+async fn check_slots(router: &mut Router) -> Result<(), Error> {
+    migrating_slots(router).await?.slots().next().map_or(Ok(()), |slot| Err(migrating_error(slot)))
+}
+
+pub(crate) fn migrating_error(slot: Slot) -> Error {
+    Error::Unavailable(format!(
+        "slot {slot} is being moved key by key, so a scan may miss keys: finish the move first"
+    ))
+}
+
+/// The slots whose keys may be on two masters. Fails if a slot has none.
+pub(crate) async fn migrating_slots(router: &mut Router) -> Result<SlotRanges, Error> {
+    if !router.layout.is_cluster {
+        return Ok(SlotRanges::new());
+    }
+    (0..Slot::COUNT).try_for_each(|slot| router.master_of(slot).map(drop))?;
+    let replies = router.broadcast(&[b"CLUSTER", b"NODES"]).await?;
+    if replies.iter().any(|reply| reply.error_code().is_some()) {
+        return probe_migrating(router).await;
+    }
+    let lines = replies.iter().filter_map(Value::as_str).flat_map(cluster_nodes::parse);
+    let numbers = lines.flat_map(|line| line.migrating);
+    Ok(numbers.filter_map(|number| Slot::new(number.into()).ok()).collect())
+}
+
+/// Finds the migrating slots for a user who may not read the topology: only in such a slot does a
 /// missing key get `ASK`.
-async fn probe_migrating(router: &mut Router) -> Result<Option<u16>, Error> {
+async fn probe_migrating(router: &mut Router) -> Result<SlotRanges, Error> {
+    let mut migrating = SlotRanges::new();
     let key_in = |slot| format!("{{{}}}:slotward-export-probe", tag_of(slot));
-    for Master { address, slots } in router.layout.masters.clone() {
-        let numbers = slots.iter().flat_map(|(first, last)| *first..=*last);
-        let slots: Vec<Slot> = numbers.filter_map(|slot| Slot::new(slot.into()).ok()).collect();
+    for master in router.layout.masters.clone() {
+        let slots: Vec<Slot> = master.slot_ranges().slots().collect();
+        let address = master.address;
         let Some(first) = slots.first() else { continue };
         // A user who is limited to some keys would fill the ACL log with denials.
         let trial = router.call(&address, &[b"TYPE", key_in(*first).as_bytes()]).await?;
         if trial.error_code() == Some(ErrorCode::NoPerm) {
-            return Ok(None);
+            break;
         }
         let mut commands = Vec::new();
         for slot in &slots {
@@ -149,9 +203,9 @@ async fn probe_migrating(router: &mut Router) -> Result<Option<u16>, Error> {
         }
         let replies = router.exchange(&address, &commands, slots.len()).await?;
         let is_ask = |reply: &Value| reply.error_code() == Some(ErrorCode::Ask);
-        if let Some(index) = replies.iter().position(is_ask) {
-            return Ok(Some(slots[index].get()));
+        for (slot, _) in slots.iter().zip(&replies).filter(|(_, reply)| is_ask(reply)) {
+            migrating.insert(*slot);
         }
     }
-    Ok(None)
+    Ok(migrating)
 }

@@ -58,7 +58,7 @@ pub struct Options {
     allow_eviction: bool,
 }
 
-fn parse_type(text: &str) -> Result<String, String> {
+pub(super) fn parse_type(text: &str) -> Result<String, String> {
     let found = TYPES
         .iter()
         .find(|(name, reply)| [name, reply].iter().any(|it| it.eq_ignore_ascii_case(text)));

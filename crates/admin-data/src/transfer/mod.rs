@@ -1,7 +1,8 @@
-//! `slotward export` and `slotward import`: their files, progress and reports.
+//! `slotward export`, `import`, `delete` and `expire`: their files, progress and reports.
 
 pub mod export;
 pub mod import;
+pub mod sweep;
 
 use std::io::{IsTerminal, Write};
 use std::process::ExitCode;

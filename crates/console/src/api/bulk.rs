@@ -7,9 +7,10 @@ use serde_json::{Value as Json, json};
 use slotward_client::cluster::Redirect;
 use slotward_http::{Events, Response};
 use slotward_resp::{KnownError, Value};
+use slotward_transfer::{Action, Selection, Sweep, SweepCounts};
 
-use super::RequestContext;
 use super::keys::{Cursor, KeyFilter, SCAN_COUNT, ScanBatch};
+use super::{RequestContext, transfer};
 use crate::fault::{ApiError, json_response};
 use crate::json::bytes;
 use crate::link::Address;
@@ -30,7 +31,7 @@ const SAMPLE_INTERVAL: u64 = 20;
 
 /// Deletes or counts the keys that match a pattern. Stops when the browser disconnects.
 pub(super) async fn delete(ctx: &RequestContext<'_>) -> Result<Response, ApiError> {
-    let filter = KeyFilter::from_body(&ctx.body)?;
+    let KeyFilter { pattern, kind, .. } = KeyFilter::from_body(&ctx.body)?;
     if ctx.body["pattern"].is_null() {
         return Err(ApiError::BadRequest("'pattern' is required: * for all".to_owned()));
     }
@@ -39,81 +40,45 @@ pub(super) async fn delete(ctx: &RequestContext<'_>) -> Result<Response, ApiErro
     if !is_dry_run {
         ctx.require_writable()?;
     }
-    let client = ctx.client.clone();
-    let total = super::command::total_keys(&client).await?;
-    let (events, response) = client.console.streams.open()?;
+    let total = super::command::total_keys(&ctx.client).await?;
+    let selection =
+        Selection::Matching { pattern: pattern.unwrap_or(b"*".to_vec()), type_name: kind };
+    let action = if is_dry_run { Action::Count } else { Action::Delete };
+    let mut sweep = Sweep::new(transfer::connect(&ctx.client).await?, selection, action, None);
+    let (events, response) = ctx.client.console.streams.open()?;
     tokio::spawn(async move {
-        let mut scan =
-            DeleteScan { client, filter, is_dry_run, total, found: 0, deleted: 0, scanned: 0 };
-        let (event, text) = match scan.run(&events).await {
-            Ok(summary) => ("end", summary),
+        let outcome = run_sweep(&mut sweep, total, &events).await;
+        let summary = progress(sweep.counts(), total, outcome.is_ok()).to_string();
+        events.send(&summary).await;
+        match outcome {
+            Ok(()) => events.send_named("end", &summary).await,
             Err(error) => {
-                events.send(&scan.progress(false).to_string()).await;
-                ("problem", json!({"error": error.text()}))
+                events.send_named("problem", &json!({"error": error.text()}).to_string()).await
             }
         };
-        events.send_named(event, &text.to_string()).await;
     });
     Ok(response)
 }
 
-struct DeleteScan {
-    client: UserClient,
-    filter: KeyFilter,
-    is_dry_run: bool,
-    total: u64,
-    found: u64,
-    deleted: u64,
-    scanned: u64,
+async fn run_sweep(sweep: &mut Sweep, total: u64, events: &Events) -> Result<(), ApiError> {
+    let mut reported_at = Instant::now();
+    while sweep.step().await?.is_some() {
+        if reported_at.elapsed() >= PROGRESS_INTERVAL {
+            reported_at = Instant::now();
+            if !events.send(&progress(sweep.counts(), total, false).to_string()).await {
+                return Ok(());
+            }
+        }
+    }
+    match sweep.counts().denied {
+        0 => Ok(()),
+        count => Err(ApiError::Forbidden(format!("this user may not delete {count} of the keys"))),
+    }
 }
 
-impl DeleteScan {
-    async fn run(&mut self, events: &Events) -> Result<Json, ApiError> {
-        let mut cursor = Some(Cursor::start());
-        let mut reported_at = Instant::now();
-        while let Some(at) = cursor.take() {
-            // Abort if a master is unreachable, or the deletion would appear complete.
-            let batch =
-                self.filter.scan_batch(&self.client, &at, SCAN_COUNT).await.map_err(|it| it.0)?;
-            let Some(batch) = batch else { break };
-            self.scanned = (self.scanned + SCAN_COUNT).min(self.total);
-            self.found += batch.keys.len() as u64;
-            if !self.is_dry_run {
-                self.remove(&batch).await?;
-            }
-            cursor = batch.next;
-            if reported_at.elapsed() >= PROGRESS_INTERVAL {
-                reported_at = Instant::now();
-                if !events.send(&self.progress(false).to_string()).await {
-                    return Ok(Json::Null);
-                }
-            }
-        }
-        self.scanned = self.total;
-        let summary = self.progress(true);
-        events.send(&summary.to_string()).await;
-        Ok(summary)
-    }
-
-    async fn remove(&mut self, batch: &ScanBatch) -> Result<(), ApiError> {
-        if batch.keys.is_empty() {
-            return Ok(());
-        }
-        let commands: Vec<Vec<&[u8]>> =
-            batch.keys.iter().map(|key| vec![&b"UNLINK"[..], key]).collect();
-        let replies = self.client.pipeline(&batch.node.address, &commands).await?;
-        // The commands after a failed one have run too.
-        self.deleted += replies.iter().filter(|reply| reply.as_integer() == Some(1)).count() as u64;
-        replies.into_iter().try_for_each(|reply| match reply {
-            Value::Error(text) => Err(ApiError::from_reply(text)),
-            _ => Ok(()),
-        })
-    }
-
-    fn progress(&self, done: bool) -> Json {
-        let DeleteScan { found, deleted, scanned, total, .. } = self;
-        json!({"found": found, "deleted": deleted, "scanned": scanned, "total": total, "done": done})
-    }
+fn progress(counts: SweepCounts, total: u64, done: bool) -> Json {
+    let scanned = if done { total } else { counts.scanned.min(total) };
+    json!({"found": counts.found, "deleted": counts.changed, "scanned": scanned, "total": total, "done": done})
 }
 
 /// Keys with a common prefix.

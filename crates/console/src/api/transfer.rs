@@ -80,7 +80,7 @@ async fn write(importer: &mut Importer, lines: Vec<Line>) -> Result<(), Error> {
     importer.finish().await
 }
 
-async fn connect(client: &UserClient) -> Result<Router, ApiError> {
+pub(super) async fn connect(client: &UserClient) -> Result<Router, ApiError> {
     let cluster = client.cluster().await?;
     let login = match client.session.login.clone() {
         Login::Password(credentials) => Some((credentials.user, credentials.password)),
