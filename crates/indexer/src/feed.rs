@@ -161,6 +161,7 @@ impl Search {
             {
                 index.content.write().failed_keys = HashSet::new();
             }
+            has_more |= self.finish_restore(&index);
             has_more |= link_vector_backlog(&index, || self.has_documents_waiting());
             // Release the lock between steps, so that readers can run.
             while index.content.write().index.maintain(STEPS_PER_LOCK) {

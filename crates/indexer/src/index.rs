@@ -7,6 +7,7 @@ use std::time::Instant;
 
 use parking_lot::{Mutex, RwLock};
 use slotward_node_base::platform::clock;
+use slotward_node_base::platform::working_memory::WorkingMemory;
 use slotward_search::{Definition, Dialect, DocId, Index, Locator, SearchError, Synonyms, Threads};
 use slotward_types::Slot;
 
@@ -56,6 +57,8 @@ pub struct Content {
     pub(super) failed_keys: HashSet<Box<[u8]>>,
     /// The position after the last rename that `keys` reflects.
     pub(super) renames_applied: RenamePosition,
+    /// The memory of the saved graphs, while they are being restored.
+    pub(super) restore_memory: Option<Arc<WorkingMemory>>,
 }
 
 impl SearchIndex {
@@ -70,6 +73,7 @@ impl SearchIndex {
                 keys: Keys::new(seed),
                 failed_keys: HashSet::new(),
                 renames_applied: 0,
+                restore_memory: None,
             }),
             complete_at: AtomicU64::new(0),
             complete_fields: AtomicUsize::new(0),

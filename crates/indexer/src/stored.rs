@@ -7,8 +7,8 @@ use slotward_search::{
 };
 use slotward_types::WriteParts;
 
-use super::Search;
 use super::catalog::Catalog;
+use super::{LoadedGraphs, Search};
 
 /// A change to the definitions, already validated by the caller.
 #[derive(Debug, Clone, Copy)]
@@ -137,10 +137,21 @@ impl Search {
     ///
     /// # Errors
     /// If an index definition is invalid.
-    pub fn apply_loaded(&self, stored: &StoredSearch) -> Result<(), SearchError> {
+    pub fn apply_loaded(
+        &self,
+        stored: &StoredSearch,
+        graphs: &LoadedGraphs,
+    ) -> Result<(), SearchError> {
         // At startup no barrier stops the scan. One that began for the first index would pass slots
         // before it has published its position, and later indexes would count on it to visit them.
         let _scan = self.indexing.lock();
+        let result = self.replace_definitions(stored);
+        // Under the same lock, so that no document has been indexed yet.
+        self.all().iter().for_each(|index| graphs.offer_to(index));
+        result
+    }
+
+    fn replace_definitions(&self, stored: &StoredSearch) -> Result<(), SearchError> {
         if self.cluster_version() > 0 {
             // The cluster's definitions take precedence.
             self.rebuild_all();

@@ -32,6 +32,9 @@ fn algorithm(field: &Field) -> Option<&VectorAlgorithm> {
 pub(crate) fn write_summary(node: &Node, out: &mut String) {
     let indexes = node.search.all();
     line(out, "number_of_indexes", indexes.len());
+    let unlinked =
+        indexes.iter().map(|index| index.read(|content| content.index.unlinked_vectors()));
+    line(out, "unlinked_vectors", unlinked.sum::<usize>());
 
     title(out, "fields_statistics");
     write_fields(out, &indexes.iter().map(|index| index.definition()).collect::<Vec<_>>());

@@ -43,4 +43,6 @@ pub use module_values::is_built_in_type;
 pub use parallel::{RawEntries, RdbItem};
 pub use plain::{PlainField, PlainValue, is_dump_expired};
 pub use reader::{Entry, Event, Reader};
-pub use writer::{Dialect, Preamble, RdbOptions, ReplicationAux, Section, Writer};
+pub use writer::{
+    Dialect, Preamble, RdbOptions, ReplicationAux, Section, VECTOR_GRAPH_AUX, Writer,
+};

@@ -12,6 +12,10 @@ use crate::wire::{
     MAGIC, MAGIC_VALKEY, VERSION_VALKEY_MIN, VERSION_WITH_FIELD_TTL, VERSION_WRITTEN, op,
 };
 
+/// The auxiliary field with a chunk of a vector index's graph. It is never compressed: that would gain
+/// little, and damage to it would then be damage to the file's structure.
+pub const VECTOR_GRAPH_AUX: &str = "slotward-vector-graph";
+
 /// After a chunk above this size, the next buffer is preallocated to match.
 const LARGE_CHUNK_BYTES: usize = 64 << 10;
 
@@ -180,7 +184,12 @@ impl Writer {
         let out = &mut self.section.out;
         out.byte(op::AUX);
         out.string(name.as_bytes());
-        out.string(value);
+        if name == VECTOR_GRAPH_AUX {
+            out.length(value.len());
+            out.raw(value);
+        } else {
+            out.string(value);
+        }
     }
 
     /// Writes a function library's source code. Libraries precede the keys.

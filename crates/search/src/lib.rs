@@ -59,7 +59,7 @@ pub use error::SearchError;
 pub use excerpt::{Excerpt, Excerpts, Highlighter, Summary, Tags};
 pub use fields::GeoUnit;
 pub use hits::Hits;
-pub use index::{Failures, Index, Job, NewVector, Sizes, Threads, VectorPlacement};
+pub use index::{Failures, GraphExport, Index, Job, NewVector, Sizes, Threads, VectorPlacement};
 pub use plan::Scorer;
 pub use query::{Dialect, PatternLimits, Query, QueryOptions, Subquery};
 pub use request::{
@@ -76,3 +76,4 @@ pub use stored::{
 };
 pub use text::StopWords;
 pub use value::{Matches, Value};
+pub use vector::SavedGraphs;

@@ -1,6 +1,7 @@
-"""Offers with TTLs, under an index and on a leaderboard. Queries, counts and ranks agree with EXISTS."""
+"""Offers with TTLs, under an index and on a leaderboard. Queries, counts, ranks and similarity agree with the keys."""
 
 import itertools
+import struct
 import time
 
 from .base import HOUR_MS, Application, has_command
@@ -9,7 +10,8 @@ CITIES = 10
 OFFERS_PER_CITY = 30
 PAGE_SIZE = 5
 FLASH_SALE_MS = 1200
-SCHEMA = ("city", "TAG", "price", "NUMERIC", "SORTABLE")
+SCHEMA = ("city", "TAG", "price", "NUMERIC", "SORTABLE",
+          "style", "VECTOR", "HNSW", 6, "TYPE", "FLOAT32", "DIM", 4, "DISTANCE_METRIC", "L2")
 
 
 class Catalogue(Application):
@@ -32,7 +34,8 @@ class Catalogue(Application):
 
     def _offer(self, city, number):
         key, price = self._keys(city)[number], self.random.randrange(1000)
-        return [("HSET", key, "city", f"city{city}", "price", price, "text", self.shape.value(number)),
+        style = struct.pack("4f", *(self.random.random() for _ in range(4)))
+        return [("HSET", key, "city", f"city{city}", "price", price, "text", self.shape.value(number), "style", style),
                 ("PEXPIRE", key, FLASH_SALE_MS if self.shape.has_ttl(number) else HOUR_MS),
                 ("ZADD", self._board(city), price, key)]
 
@@ -57,15 +60,25 @@ class Catalogue(Application):
         keys = self._keys(city)
         return set(itertools.compress(keys, client.pipeline([("EXISTS", key) for key in keys])))
 
+    def _most_similar(self, client, keys):
+        """Returns one of the keys, and what a search by its style finds. A restart must keep the graph usable."""
+        key = min(keys, default=None)
+        if not (style := key and client.call("HGET", key, "style")):
+            return None, []
+        query = ("*=>[KNN 1 @style $style EF_RUNTIME 100]", "NOCONTENT", "PARAMS", 2, "style", style, "DIALECT", 2)
+        return key, client.call("FT.SEARCH", "offers", *query)[1:]
+
     def _check_search(self, client, city, where):
         started = time.monotonic()
         before = self._existing(client, city)
         query = ("FT.SEARCH", "offers", f"@city:{{city{city}}}", "NOCONTENT", "SORTBY", "price", "LIMIT", 0)
         sizes = (PAGE_SIZE, OFFERS_PER_CITY)
         replies = client.pipeline([(*query, size) for size in sizes])
+        sample, most_similar = self._most_similar(client, before)
         after = self._existing(client, city)
         if self.allowances.may_roll_back(started, time.monotonic()):
             return
+        self.expect(sample not in after or most_similar == [sample], f"an offer is not most similar to itself in {where}")
         for size, (total, *page) in zip(sizes, replies, strict=True):
             self.expect(len(after) <= total <= len(before), f"a search in {where} counts offers that do not exist"
                         if total > len(before) else f"a search in {where} counts too few offers")

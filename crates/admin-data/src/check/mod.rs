@@ -131,8 +131,10 @@ impl RdbSummary {
     fn record(&mut self, event: Event, db: &mut u64) {
         match event {
             Event::Select(number) => *db = number,
-            // An active region has thousands of these, with binary values.
-            Event::Aux { name, .. } if name == b"slotward-crdt" => {}
+            // There can be thousands of these, with binary values.
+            Event::Aux { name, .. }
+                if name == b"slotward-crdt"
+                    || name == slotward_rdb::VECTOR_GRAPH_AUX.as_bytes() => {}
             Event::Aux { name, value } => {
                 let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
                 self.aux_fields.push((text(&name), text(&value)));

@@ -37,7 +37,7 @@ impl Index {
             while budget > 0 && vectors.link() {
                 budget = budget.saturating_sub(VECTOR_LINK_COST);
             }
-            vectors.unlinked() > 0
+            vectors.unlinked_rows().next().is_some()
         })
     }
 

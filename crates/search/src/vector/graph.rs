@@ -8,7 +8,7 @@ use slotward_types::{Defrag, Relocate, prefetch};
 use crate::store::{IdRange, SparseRows, SparseVec};
 
 /// The highest layer.
-const LEVEL_MAX: u32 = 15;
+pub(super) const LEVEL_MAX: u32 = 15;
 
 /// Divisor of the beam width in the upper layers. A width of one is not enough: on clustered data
 /// the search ends in the wrong cluster, which layer 0 links rarely leave.
@@ -65,7 +65,13 @@ impl Graph {
         Graph { links_max, base, upper: SparseVec::default(), upper_bytes: 0, entry: None, seed }
     }
 
-    fn level(&self, row: u32) -> usize {
+    /// An empty graph with the same options.
+    pub(super) fn emptied(&self) -> Graph {
+        Graph::new(self.links_max, self.seed)
+    }
+
+    /// A row's top layer.
+    pub(super) fn level(&self, row: u32) -> usize {
         self.upper[row].len()
     }
 
@@ -133,18 +139,38 @@ impl Graph {
     /// in the graph.
     pub(super) fn insert(&mut self, placement: &Placement, space: &(impl Space + ?Sized)) {
         let row = placement.row;
-        let level = self.new_level(placement.row);
-        let lists: Box<[Vec<u32>]> = vec![Vec::new(); level].into();
-        self.upper_bytes += size_of_val(&*lists);
-        self.base.insert(row, &vec![0; 2 * self.links_max + 1]);
-        self.upper[row] = lists;
+        self.add_node(row, self.new_level(row));
         for (layer, neighbours) in placement.layers.iter().enumerate() {
             hnsw::connect(self, row, layer, &neighbours.selected, &neighbours.found, |_, a, b| {
                 space.row_distance(a, b)
             });
         }
-        if self.entry.is_none_or(|entry| level > self.level(entry)) {
+        self.raise_entry_point(row);
+    }
+
+    /// Adds a row without links.
+    pub(super) fn add_node(&mut self, row: u32, level: usize) {
+        let lists: Box<[Vec<u32>]> = vec![Vec::new(); level].into();
+        self.upper_bytes += size_of_val(&*lists);
+        self.base.insert(row, &vec![0; 2 * self.links_max + 1]);
+        self.upper[row] = lists;
+    }
+
+    /// Makes a row the entry point if it is the highest.
+    pub(super) fn raise_entry_point(&mut self, row: u32) {
+        if self.entry.is_none_or(|entry| self.level(row) > self.level(entry)) {
             self.entry = Some(row);
+        }
+    }
+
+    /// Links a row of this layer to another row of the graph, unless that would break an invariant.
+    pub(super) fn try_link(&mut self, row: u32, other: u32, layer: usize) {
+        let has_room = |row| self.links(row, layer).len() < self.capacity(layer);
+        let is_in_layer = layer == 0 || layer <= self.level(other);
+        let is_new = row != other && !self.links(row, layer).contains(&other);
+        if is_in_layer && is_new && has_room(row) && has_room(other) {
+            self.add_one_way(row, other, layer);
+            self.add_one_way(other, row, layer);
         }
     }
 

@@ -10,6 +10,8 @@
 mod duplicates;
 mod graph;
 mod number;
+mod restore;
+mod saved;
 mod search;
 mod space;
 mod sums;
@@ -20,12 +22,15 @@ use roaring::RoaringBitmap;
 use slotward_hnsw::Neighbour;
 use slotward_types::Defrag;
 
+pub(crate) use restore::Export;
+pub use saved::SavedGraphs;
 pub(crate) use search::{DocFilter, SearchGoal, VectorSearch};
 
 use crate::definition::{HnswOptions, Metric, VectorAlgorithm, VectorOptions};
 use crate::store::{IdPool, IdRange, SparseVec};
 use duplicates::{Duplicates, NearDuplicates, Removed};
 use graph::{Graph, Placement};
+use restore::Restore;
 use space::Vectors;
 
 /// The document ID of an unused row.
@@ -56,6 +61,8 @@ pub(crate) struct VectorField {
     unlinked: BTreeSet<u32>,
     /// Total number of removals, used to detect stale placements.
     removals: u64,
+    /// Set from a load until its keys are indexed.
+    restore: Option<Restore>,
 }
 
 /// A placement and the removal count when it was computed.
@@ -86,6 +93,7 @@ impl VectorField {
             duplicates: Duplicates::new(seed),
             near_duplicates: NearDuplicates::default(),
             removals: 0,
+            restore: None,
         }
     }
 
@@ -185,7 +193,10 @@ impl VectorField {
     fn add(&mut self, vector: &[u8]) -> u32 {
         let row = self.row_ids.allocate();
         self.vectors.insert(row, vector);
-        if self.graph.is_some() && self.duplicates.add(row, vector, &*self.vectors) {
+        if self.graph.is_some()
+            && self.duplicates.add(row, vector, &*self.vectors)
+            && !self.restore_row(row, vector)
+        {
             self.unlinked.insert(row);
         }
         row
@@ -194,36 +205,44 @@ impl VectorField {
     fn remove(&mut self, row: u32) {
         self.docs.take(row);
         self.removals += 1;
-        if let Some(graph) = &mut self.graph
+        self.forget_restored(row);
+        if self.graph.is_some()
             && let Removed::Representative { successor } =
                 self.duplicates.remove(row, &*self.vectors)
         {
             self.unlinked.remove(&row);
             self.unlinked.extend(successor.into_iter().chain(self.near_duplicates.remove(row)));
-            if self.linked.remove(row) {
-                graph.remove(row, &*self.vectors);
-                if graph.has_no_entry() {
-                    graph.reset_entry_point(self.linked.iter());
-                }
-            }
+            self.unlink(row);
         }
         self.vectors.remove(row);
         self.row_ids.release(row);
     }
 
-    /// Number of vectors waiting for [`link`](VectorField::link).
+    /// Takes a row out of the graph, if it is there.
+    fn unlink(&mut self, row: u32) {
+        if let Some(graph) = &mut self.graph
+            && self.linked.remove(row)
+        {
+            graph.remove(row, &*self.vectors);
+            if graph.has_no_entry() {
+                graph.reset_entry_point(self.linked.iter());
+            }
+        }
+    }
+
+    /// Number of vectors that are not in the graph yet.
     pub(crate) fn unlinked(&self) -> usize {
         self.unlinked.len()
     }
 
-    /// The unlinked rows.
+    /// The rows that [`link`](VectorField::link) would link now.
     pub(crate) fn unlinked_rows(&self) -> impl Iterator<Item = u32> {
-        self.unlinked.iter().copied()
+        (!self.is_restoring()).then_some(&self.unlinked).into_iter().flatten().copied()
     }
 
     /// Links one pending vector. Returns whether there was one.
     pub(crate) fn link(&mut self) -> bool {
-        let pending = self.unlinked.first().and_then(|row| self.place(*row));
+        let pending = self.unlinked_rows().next().and_then(|row| self.place(row));
         pending.is_some_and(|pending| self.link_at(&pending))
     }
 

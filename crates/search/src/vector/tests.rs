@@ -307,3 +307,121 @@ fn range_finds_all_sparse_vectors() {
     let goal = SearchGoal::Within { radius: 2.5, epsilon: None };
     assert_eq!(recall(&linked_pair(Metric::L2, &vectors), &queries, goal), 1.0);
 }
+
+const SAVED_COUNT: u32 = 1200;
+
+fn linked_field() -> VectorField {
+    let mut field = field(true, Metric::L2);
+    (0..SAVED_COUNT).for_each(|doc| field.set(doc, Some(&vector(doc))));
+    while field.link() {}
+    field
+}
+
+/// Saves a graph, and calls `between` after each chunk.
+fn save(field: &mut VectorField, mut between: impl FnMut(&mut VectorField)) -> Vec<Vec<u8>> {
+    let mut export = field.start_export(b"index", b"field").unwrap();
+    std::iter::from_fn(|| field.export_chunk(&mut export).inspect(|_| between(field))).collect()
+}
+
+/// A field that is being restored, with these documents.
+fn restoring(chunks: &[Vec<u8>], docs: impl Iterator<Item = u32>) -> VectorField {
+    let mut graphs = SavedGraphs::default();
+    chunks.iter().for_each(|chunk| graphs.read(chunk));
+    let mut field = field(true, Metric::L2);
+    field.start_restore(b"index", b"field", &graphs);
+    docs.for_each(|doc| field.set(doc, Some(&vector(doc))));
+    field
+}
+
+fn finished(mut field: VectorField) -> VectorField {
+    while field.is_restoring() {
+        field.finish_restore(500);
+    }
+    field
+}
+
+/// The layer 0 links of each linked document.
+fn links_by_doc(field: &VectorField) -> BTreeMap<u32, BTreeSet<u32>> {
+    use slotward_hnsw::Links;
+    let graph = field.graph.as_ref().unwrap();
+    let links = |row| graph.links(row, 0).iter().map(|other| field.doc(*other)).collect();
+    field.linked.iter().map(|row| (field.doc(row), links(row))).collect()
+}
+
+/// Checks that the graph finds nearly every vector, and that all of them can be removed again.
+fn check_usable(mut field: VectorField) {
+    let docs: Vec<u32> = links_by_doc(&field).into_keys().collect();
+    let finds_itself = |doc: &&u32| {
+        let goal = SearchGoal::Nearest { count: 1, ef_runtime: Some(10) };
+        let mut search = VectorSearch::new(&vector(**doc), goal, DocFilter::All);
+        while !search.run(&field, &mut 100_000) {}
+        search.found(&field)[0].0 == **doc
+    };
+    assert!(docs.iter().filter(finds_itself).count() * 100 >= docs.len() * 99);
+    docs.into_iter().for_each(|doc| field.set(doc, None));
+}
+
+#[test]
+fn a_restored_graph_has_the_same_links_in_any_order() {
+    let mut original = linked_field();
+    let chunks = save(&mut original, |_| {});
+    // A snapshot during the restore has the whole graph too.
+    let chunks = save(&mut restoring(&chunks, 0..10), |_| {});
+    let restored = finished(restoring(&chunks, (0..SAVED_COUNT).rev()));
+    assert_eq!(restored.unlinked(), 0);
+    assert_eq!(links_by_doc(&restored), links_by_doc(&original));
+}
+
+#[test]
+fn a_graph_that_changed_during_the_save_and_the_restore_is_repaired() {
+    let mut replaced = 0..;
+    let chunks = save(&mut linked_field(), |field| {
+        for doc in replaced.by_ref().take(40) {
+            field.set(doc * 7, None);
+            field.set(SAVED_COUNT + doc, Some(&vector(SAVED_COUNT + doc)));
+            field.link();
+        }
+    });
+    let mut field = restoring(&chunks, (0..SAVED_COUNT + 200).filter(|doc| doc % 5 != 0));
+    for doc in (1..100).step_by(5) {
+        field.set(doc, None);
+        field.set(5000 + doc, Some(&vector(5000 + doc)));
+    }
+    assert!(!field.link(), "nothing is linked into half a graph");
+    let mut field = finished(field);
+    assert!(field.unlinked() < 300, "{}", field.unlinked());
+    while field.link() {}
+    check_usable(field);
+}
+
+#[test]
+fn a_graph_that_is_damaged_or_mostly_gone_is_rebuilt() {
+    let chunks = save(&mut linked_field(), |_| {});
+    let mut flipped = chunks.clone();
+    flipped[1][100] ^= 1;
+    let lacking = [chunks[0].clone(), chunks[2].clone()];
+    for bad in [&flipped[..], &lacking, &chunks[..2], &[vec![1, 2, 3]]] {
+        assert_eq!(restoring(bad, 0..SAVED_COUNT).unlinked(), SAVED_COUNT as usize);
+    }
+    assert_eq!(finished(restoring(&chunks, 0..500)).unlinked(), 500);
+}
+
+#[test]
+fn any_saved_links_give_a_valid_graph() {
+    let chunks = save(&mut linked_field(), |_| {});
+    for seed in 0..20 {
+        let mut chunks = chunks.clone();
+        for chunk in &mut chunks {
+            let end = chunk.len() - 8;
+            for n in 0..3 {
+                let word = 5 + ((noise(seed, n) + 0.5) * (end / 4 - 6) as f32) as usize;
+                chunk[4 * word..][..4].copy_from_slice(&[seed, u32::MAX, 1][n].to_le_bytes());
+            }
+            let checksum = xxhash_rust::xxh3::xxh3_64(&chunk[..end]);
+            chunk[end..].copy_from_slice(&checksum.to_le_bytes());
+        }
+        let mut field = finished(restoring(&chunks, 0..SAVED_COUNT));
+        assert_eq!(field.linked.len() as usize + field.unlinked(), SAVED_COUNT as usize);
+        (0..SAVED_COUNT).step_by(3).for_each(|doc| field.set(doc, None));
+    }
+}

@@ -1,18 +1,22 @@
-//! The definitions of search indexes and dictionaries. The indexes are rebuilt from the keys.
+//! The definitions of search indexes and dictionaries, and the graphs of vector fields. The rest of an
+//! index is rebuilt from the keys.
 
-use slotward_rdb::{Event, Writer};
+use slotward_indexer::LoadedGraphs;
+use slotward_rdb::{Event, VECTOR_GRAPH_AUX, Writer};
 use slotward_search::StoredSearch;
 
 use super::{LateFields, PartLoader, SnapshotPart};
+use crate::execution::worker::Worker;
 use crate::node::Node;
 use crate::persistence::load::LoadError;
 
 pub(super) struct IndexesPart;
 
 impl SnapshotPart for IndexesPart {
-    fn capture(&self, node: &Node, _is_whole: bool, writer: &mut Writer) -> Option<LateFields> {
+    fn capture(&self, node: &Node, is_whole: bool, writer: &mut Writer) -> Option<LateFields> {
         node.search.save(writer);
-        None
+        let chunks = is_whole.then(|| node.search.graph_chunks())?;
+        Some(Box::new(chunks.map(|chunk| (VECTOR_GRAPH_AUX, chunk))))
     }
 
     fn loader(&self) -> Box<dyn PartLoader> {
@@ -21,17 +25,35 @@ impl SnapshotPart for IndexesPart {
 }
 
 #[derive(Default)]
-struct Loader(StoredSearch);
+struct Loader {
+    definitions: StoredSearch,
+    graphs: LoadedGraphs,
+}
 
 impl PartLoader for Loader {
-    /// Search is the only module whose auxiliary data can be loaded.
     fn read(&mut self, event: Event) -> Result<Option<Event>, LoadError> {
-        let Event::ModuleData(data) = event else { return Ok(Some(event)) };
-        self.0.read(data).map_err(|error| LoadError::Search(error.to_string()))?;
+        match event {
+            // Search is the only module whose auxiliary data can be loaded.
+            Event::ModuleData(data) => {
+                self.definitions
+                    .read(data)
+                    .map_err(|error| LoadError::Search(error.to_string()))?;
+            }
+            Event::Aux { name, value } if name == VECTOR_GRAPH_AUX.as_bytes() => {
+                self.graphs.read(&value)
+            }
+            other => return Ok(Some(other)),
+        }
         Ok(None)
     }
 
+    fn prepare(&mut self, _worker: &Worker) -> Result<(), LoadError> {
+        self.graphs.finish();
+        Ok(())
+    }
+
     fn install(&self, node: &Node) -> Result<(), LoadError> {
-        node.search.apply_loaded(&self.0).map_err(|error| LoadError::Search(error.to_string()))
+        let applied = node.search.apply_loaded(&self.definitions, &self.graphs);
+        applied.map_err(|error| LoadError::Search(error.to_string()))
     }
 }
