@@ -280,7 +280,8 @@ def redis_py(port):
 def node_redis(port):
     harness.need("node")
     script = pathlib.Path(harness.__file__).with_name("node") / "cache.js"
-    with subprocess.Popen(["node", script, str(port)], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as node:
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+    with subprocess.Popen(["node", script, str(port)], text=True, **pipes) as node:
         def get(key):
             print(key, file=node.stdin, flush=True)
             return node.stdout.readline().strip()

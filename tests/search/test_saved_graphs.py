@@ -36,7 +36,8 @@ def answers(node, candidates=3):
     """With so few links and candidates, these depend on every detail of the graph."""
     client = Client(node)
     client.call("READONLY")
-    query = ("FT.SEARCH", "index", f"*=>[KNN 3 @v $v EF_RUNTIME {candidates}]", "NOCONTENT", "DIALECT", 2, "PARAMS", 2, "v")
+    nearest = f"*=>[KNN 3 @v $v EF_RUNTIME {candidates}]"
+    query = ("FT.SEARCH", "index", nearest, "NOCONTENT", "DIALECT", 2, "PARAMS", 2, "v")
     return [sorted(client.check(*query, vector(-number))[1:]) for number in range(1, 60)]
 
 

@@ -78,7 +78,7 @@ class Catalogue(Application):
         after = self._existing(client, city)
         if self.allowances.may_roll_back(started, time.monotonic()):
             return
-        self.expect(sample not in after or most_similar == [sample], f"an offer is not most similar to itself in {where}")
+        self.expect(sample not in after or most_similar == [sample], f"a search by style in {where} misses the offer")
         for size, (total, *page) in zip(sizes, replies, strict=True):
             self.expect(len(after) <= total <= len(before), f"a search in {where} counts offers that do not exist"
                         if total > len(before) else f"a search in {where} counts too few offers")

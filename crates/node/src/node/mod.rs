@@ -481,7 +481,7 @@ impl Node {
         let mut client = RespClient::new(stream, REPLY_TIMEOUT);
         let (user, password) = settings.peer_credentials();
         match client.log_in(user, password).await? {
-            Some(refusal) => Err(io::Error::other(refusal)),
+            Some(refusal) => Err(io::Error::new(io::ErrorKind::PermissionDenied, refusal)),
             None => Ok(client),
         }
     }

@@ -13,7 +13,7 @@ pub struct GraphExport {
 impl Index {
     fn vector_fields(&self) -> impl Iterator<Item = (usize, &VectorField)> {
         self.fields.iter().enumerate().filter_map(|(number, field)| match &field.columns {
-            Columns::Vector(vectors) => Some((number, vectors)),
+            Columns::Vector(vectors) => Some((number, &**vectors)),
             _ => None,
         })
     }

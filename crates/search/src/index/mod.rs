@@ -71,7 +71,7 @@ pub(crate) enum Columns {
     Numeric(NumericField),
     Geo(GeoField),
     Shape(ShapeField),
-    Vector(VectorField),
+    Vector(Box<VectorField>),
 }
 
 /// A validated document.
@@ -165,7 +165,9 @@ impl Index {
                 FieldKind::Numeric => Columns::Numeric(NumericField::default()),
                 FieldKind::Geo => Columns::Geo(GeoField::default()),
                 FieldKind::Shape(_) => Columns::Shape(ShapeField::default()),
-                FieldKind::Vector(options) => Columns::Vector(VectorField::new(self.seed, options)),
+                FieldKind::Vector(options) => {
+                    Columns::Vector(Box::new(VectorField::new(self.seed, options)))
+                }
             };
             let missing = field.index_missing.then(RoaringBitmap::new);
             self.fields.push(FieldIndex {

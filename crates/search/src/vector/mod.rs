@@ -62,7 +62,7 @@ pub(crate) struct VectorField {
     /// Total number of removals, used to detect stale placements.
     removals: u64,
     /// Set from a load until its keys are indexed.
-    restore: Option<Restore>,
+    restore: Option<Box<Restore>>,
 }
 
 /// A placement and the removal count when it was computed.

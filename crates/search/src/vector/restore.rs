@@ -99,11 +99,13 @@ impl VectorField {
     /// Uses a saved graph for the vectors that are added from now on. The field must be empty.
     pub(crate) fn start_restore(&mut self, index: &[u8], field: &[u8], graphs: &SavedGraphs) {
         let saved = self.graph_id(index, field).and_then(|id| graphs.get(id));
-        self.restore = saved.filter(|_| self.len() == 0).map(|saved| Restore {
-            saved: saved.clone(),
-            rows: SparseVec::default(),
-            restored_count: 0,
-            repair_position: None,
+        self.restore = saved.filter(|_| self.len() == 0).map(|saved| {
+            Box::new(Restore {
+                saved: saved.clone(),
+                rows: SparseVec::default(),
+                restored_count: 0,
+                repair_position: None,
+            })
         });
     }
 

@@ -25,6 +25,8 @@ use crate::definition::{HnswOptions, Metric, NumberType, VectorOptions};
 const VERSION: u32 = 1;
 const HEADER_WORDS: usize = 5;
 const NODE_HEADER_WORDS: usize = 4;
+/// No index has this many vectors.
+const ROW_END: u32 = 1 << 31;
 
 /// Identifies a field, and the options that its links depend on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -188,7 +190,7 @@ impl SavedGraph {
         let chunk = u32::try_from(self.chunks.len()).ok()?;
         let mut at = 0;
         while at < nodes.len() {
-            let node = SavedNode::read(&nodes[at..])?;
+            let node = SavedNode::read(&nodes[at..]).filter(|node| node.row < ROW_END)?;
             self.by_hash.insert(node.hash, Position { chunk, word: at.try_into().ok()? });
             at += node.len();
         }

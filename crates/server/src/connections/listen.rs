@@ -361,6 +361,7 @@ pub(crate) fn dispatch(node: &Node, accepted: AcceptedSocket, access: Access) {
 #[cfg(test)]
 mod tests {
     use std::net::TcpStream;
+    use std::time::Duration;
 
     use super::*;
 

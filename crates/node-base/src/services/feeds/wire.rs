@@ -7,14 +7,22 @@ use slotward_resp::{ReplyDecoder, Value};
 use tokio::sync::Notify;
 
 use crate::platform::stream::Stream;
+use crate::platform::working_memory::WorkingMemory;
 
 const READ_BYTES: usize = 64 << 10;
+
+/// Encoded messages. No keys are evicted for them, since each eviction may add another.
+#[derive(Debug, Default)]
+struct Buffer {
+    bytes: Vec<u8>,
+    memory: WorkingMemory,
+}
 
 /// The messages that wait to be sent. Any thread may add to them.
 #[derive(Debug)]
 pub struct Outbox {
     /// `None` once the limit has been exceeded.
-    bytes: Mutex<Option<Vec<u8>>>,
+    buffer: Mutex<Option<Buffer>>,
     bytes_max: usize,
     filled: Notify,
     overflowed: Notify,
@@ -24,7 +32,7 @@ impl Outbox {
     /// An outbox that fails when more than `bytes_max` are waiting.
     pub fn new(bytes_max: usize) -> Outbox {
         Outbox {
-            bytes: Mutex::new(Some(Vec::new())),
+            buffer: Mutex::new(Some(Buffer::default())),
             bytes_max,
             filled: Notify::new(),
             overflowed: Notify::new(),
@@ -33,12 +41,13 @@ impl Outbox {
 
     /// Adds a message.
     pub fn put(&self, encode: impl FnOnce(&mut Vec<u8>)) {
-        let mut guard = self.bytes.lock();
-        let Some(bytes) = guard.as_mut() else { return };
+        let mut guard = self.buffer.lock();
+        let Some(Buffer { bytes, memory }) = guard.as_mut() else { return };
         if bytes.is_empty() {
             self.filled.notify_one();
         }
         encode(bytes);
+        memory.set(bytes.capacity());
         if bytes.len() > self.bytes_max {
             *guard = None;
             self.overflowed.notify_one();
@@ -47,7 +56,7 @@ impl Outbox {
 
     /// The memory of the waiting messages.
     pub fn capacity(&self) -> usize {
-        self.bytes.lock().as_ref().map_or(0, Vec::capacity)
+        self.buffer.lock().as_ref().map_or(0, |buffer| buffer.bytes.capacity())
     }
 
     /// Sends the messages, until that fails or the limit is exceeded.
@@ -55,8 +64,8 @@ impl Outbox {
         let sending = async {
             loop {
                 self.filled.notified().await;
-                let bytes = self.bytes.lock().as_mut().map(std::mem::take);
-                if let Err(error) = stream.write_all(&bytes.unwrap_or_default()).await {
+                let buffer = self.buffer.lock().as_mut().map(std::mem::take).unwrap_or_default();
+                if let Err(error) = stream.write_all(&buffer.bytes).await {
                     return error;
                 }
             }

@@ -13,6 +13,7 @@ use std::rc::Rc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use slotward_node_base::platform::working_memory::WorkingMemory;
 use slotward_node_base::services::clients::mark;
 use slotward_node_base::services::feeds::HubRequest;
 use slotward_proxy::{FeedId, FeedRequest, Interest, Notification, NotificationOrder};
@@ -54,6 +55,8 @@ pub(super) struct Hub {
     interests: RefCell<BTreeMap<Interest, usize>>,
     receivers: RefCell<BTreeMap<NodeId, Running>>,
     order: RefCell<NotificationOrder>,
+    /// No keys are evicted for the notifications that wait.
+    held_memory: RefCell<WorkingMemory>,
     has_held: Notify,
     holds_too_much: Notify,
     /// The masters that have data, as of the last tick.
@@ -69,6 +72,7 @@ pub(super) async fn run(worker: Rc<Worker>, mut requests: mpsc::UnboundedReceive
         interests: RefCell::default(),
         receivers: RefCell::default(),
         order: RefCell::default(),
+        held_memory: RefCell::default(),
         has_held: Notify::new(),
         holds_too_much: Notify::new(),
         masters: RefCell::default(),
@@ -270,6 +274,7 @@ impl Hub {
             None if order.held_bytes() > HELD_BYTES_MAX => self.holds_too_much.notify_one(),
             None => self.has_held.notify_one(),
         }
+        self.held_memory.borrow_mut().set(order.held_bytes());
     }
 
     fn deliver(&self, notification: &Notification) {
@@ -288,7 +293,9 @@ impl Hub {
                     () = wait_for_all(pongs) => {}
                     () = self.holds_too_much.notified() => self.report_gap(),
                 }
-                self.order.borrow_mut().end_round().iter().for_each(|held| self.deliver(held));
+                let mut order = self.order.borrow_mut();
+                order.end_round().iter().for_each(|held| self.deliver(held));
+                self.held_memory.borrow_mut().set(order.held_bytes());
             }
         }
     }

@@ -139,24 +139,32 @@ impl Receiver {
     }
 
     async fn connect(&self, hub: &Hub) -> io::Result<(RespClient<Stream>, FeedId)> {
-        let mut client = connect::open_member(&hub.worker, self.id).await?;
-        let reason = match client.request(&["SLOTWARD", "FEED"]).await? {
+        let mut client = match connect::open_member(&hub.worker, self.id).await {
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
+                return Err(self.on_refused(hub, &error.to_string()));
+            }
+            result => result?,
+        };
+        match client.request(&["SLOTWARD", "FEED"]).await? {
             Value::Integer(id) => {
                 self.refusal.take();
-                return Ok((client, FeedId::new(id.unsigned_abs())));
+                Ok((client, FeedId::new(id.unsigned_abs())))
             }
             Value::Error(text) if KnownError::Unsupported.matches(&text) => {
-                "its version is older than 0.5.0".to_owned()
+                Err(self.on_refused(hub, "its version is older than 0.5.0"))
             }
-            Value::Error(text) => text,
-            _ => return Err(io::Error::other("it sent an unexpected reply")),
-        };
+            Value::Error(text) => Err(self.on_refused(hub, &text)),
+            _ => Err(io::Error::other("it sent an unexpected reply")),
+        }
+    }
+
+    fn on_refused(&self, hub: &Hub, reason: &str) -> io::Error {
         let name = connect::name_of(&hub.worker.node, &Upstream::Member(self.id));
         let refusal = format!("{name} sends no notifications or invalidations: {reason}");
         if self.refusal.replace(Some(refusal.clone())).is_none() {
             tracing::warn!("{refusal}");
         }
-        Err(io::Error::other(reason))
+        io::Error::other(refusal)
     }
 
     async fn read(
