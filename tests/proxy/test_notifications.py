@@ -86,6 +86,16 @@ def restart_master(cluster):
     cluster.wait_healthy()
 
 
+@contextlib.contextmanager
+def without_replication(replica):
+    replica.call("CONFIG", "SET", "masteruser", "nobody", "masterauth", "wrong")
+    replica.call("CLIENT", "KILL", "TYPE", "master")
+    try:
+        yield
+    finally:
+        replica.call("CONFIG", "SET", "masteruser", "", "masterauth", "")
+
+
 def subscribed(connection, *patterns):
     for pattern in patterns:
         assert connection.check("PSUBSCRIBE", pattern)[0] == b"psubscribe"
@@ -192,6 +202,16 @@ def test_a_subscriber_learns_of_a_gap(cluster, fault):
     assert cluster.entry.info("stats")["event_feed_gaps"] == gaps + 1
 
 
+def test_a_forced_failover_that_discards_writes_is_a_gap(cluster):
+    subscriber = subscribed(primary(cluster.entry), GAP, "__keyevent@0__:del")
+    master = cluster.master_of("b")
+    replica = replica_of(cluster, master)
+    with without_replication(replica):
+        master.call("SET", "b", "discarded")
+        replica.call("CLUSTER", "FAILOVER", "TAKEOVER")
+        assert messages_until(subscriber, "end") == [(GAP, "start")]
+
+
 def test_the_client_port_can_cover_all_shards(cluster):
     node = cluster.master_of("a")
     primary(node).check("CONFIG", "SET", "notify-keyspace-events", "E$")
@@ -268,6 +288,28 @@ def test_invalidations_are_redirected_and_follow_replicas(cluster):
     cluster.master_of("b").call("SET", "b", "new")
     assert target.read()[2] == [b"b"]
     assert client.check("GET", "b") == b"new"
+
+
+def test_a_cache_is_flushed_when_its_replica_falls_behind(cluster):
+    client, master = tracker(reader(cluster.entry)), cluster.master_of("b")
+    client.check("EXISTS", "b")
+    with without_replication(replica_of(cluster, master)):
+        master.call("SET", "b", "new")
+        assert invalidated(client.read()) is FLUSH
+
+
+def test_a_missing_key_is_invalidated_when_it_may_appear_on_the_target_of_a_migration(cluster):
+    clients = [tracker(primary(cluster.entry)), tracker(reader(cluster.entry))]
+    source, target = cluster.master_of("b"), other_master(cluster)
+    for client in clients:
+        client.check("EXISTS", "b")
+    open_slot(source, target)
+    try:
+        for client in clients:
+            assert invalidated(client.read()) in (["b"], FLUSH)
+    finally:
+        for node in (target, source):
+            node.call("CLUSTER", "SETSLOT", SLOT, "STABLE")
 
 
 @contextlib.contextmanager

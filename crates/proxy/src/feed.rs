@@ -119,6 +119,8 @@ pub enum FeedMessage {
     Pong,
     /// Whether the sender is the master of any slot. Sent first, and after each change.
     HasSlots(bool),
+    /// The sender was deposed, and has discarded changes that it may have reported.
+    Discarded,
 }
 
 fn number(word: &[u8]) -> Option<u64> {
@@ -201,6 +203,7 @@ impl FeedMessage {
             FeedMessage::InvalidateAll => encode_command(out, [&b"invalidate-all"[..]]),
             FeedMessage::Pong => encode_command(out, [&b"pong"[..]]),
             FeedMessage::HasSlots(has_slots) => encode_command(out, [b"slots", flag(*has_slots)]),
+            FeedMessage::Discarded => encode_command(out, [&b"discarded"[..]]),
         }
     }
 
@@ -220,6 +223,7 @@ impl FeedMessage {
             }
             [b"invalidate-all"] => FeedMessage::InvalidateAll,
             [b"pong"] => FeedMessage::Pong,
+            [b"discarded"] => FeedMessage::Discarded,
             [b"slots", has_slots] => FeedMessage::HasSlots(*has_slots == flag(true)),
             _ => return None,
         })
@@ -268,6 +272,7 @@ mod tests {
             FeedMessage::InvalidateAll,
             FeedMessage::Pong,
             FeedMessage::HasSlots(true),
+            FeedMessage::Discarded,
         ] {
             assert_eq!(FeedMessage::decode(&value_of(|out| message.encode(out))), Some(message));
         }

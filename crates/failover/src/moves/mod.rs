@@ -592,17 +592,17 @@ impl MoveMachine {
             self.sources.keys().filter(|id| !running.contains_key(id)).copied().collect();
         for id in finished_ids {
             let source = self.sources.remove(&id).expect("listed above");
-            effects.push(MoveEffect::CloseStream { id });
             let slots = source.slot_move.slots;
             if me.slots.includes(&slots) {
-                effects.push(MoveEffect::Resume { id });
+                effects.extend([MoveEffect::CloseStream { id }, MoveEffect::Resume { id }]);
                 continue;
             }
             // Slots released after a cancel are treated like a committed move. If the shard has
             // since regained any of them, it did so through a move that this node has yet to
             // install.
             record(&mut self.stages, effects, MoveRecord::Leave { slots });
-            effects.push(MoveEffect::Redirect { id });
+            // After the record, because this unlocks the slots: their keys would expire here too.
+            effects.extend([MoveEffect::CloseStream { id }, MoveEffect::Redirect { id }]);
         }
     }
 

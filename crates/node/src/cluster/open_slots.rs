@@ -61,6 +61,8 @@ pub fn set(node: &Node, slot: Slot, open: Option<OpenSlotState>) {
     node.cluster
         .served_slots
         .set_slot(slot, map.is_mine(slot) && !is_migrating && !is_down(node, &map));
+    drop(slots);
+    node.tracking.on_slots_changed(|slot| node.may_track(slot));
 }
 
 /// Publishes a slot map, and which slots are served here.

@@ -63,6 +63,6 @@ use crate::node::Node;
 pub(crate) fn on_slots_changed(node: &Node) {
     node.cluster.maintenance.on_topology(&node.pubsub, &node.maintenance_context());
     blocking::on_slots_changed(node);
-    node.tracking.on_slots_changed(|slot| node.may_read(slot));
+    node.tracking.on_slots_changed(|slot| node.may_track(slot));
     node.pubsub.on_slots_changed(&node.cluster.slot_map.load());
 }

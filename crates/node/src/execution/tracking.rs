@@ -94,7 +94,7 @@ impl ExecutionContext<'_> {
             let slot = slot_of(key);
             tracking.track_key(slot, key, reader);
             fence(Ordering::SeqCst);
-            if !self.node.may_read(slot) {
+            if !self.node.may_track(slot) {
                 tracking.invalidate_slot(slot);
             }
         }

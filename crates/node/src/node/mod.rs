@@ -462,6 +462,13 @@ impl Node {
                 == slotward_topology::Route::Serve
     }
 
+    /// Whether this node sees all changes to a slot's keys. While the slot migrates, a missing key
+    /// may appear on the target.
+    pub(crate) fn may_track(&self, slot: Slot) -> bool {
+        self.cluster.served_slots.contains(slot)
+            || (self.may_read(slot) && !self.cluster.open_slots.is_open(slot))
+    }
+
     /// Connects to another server, over TLS if `use_tls`.
     ///
     /// # Errors

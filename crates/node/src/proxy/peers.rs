@@ -41,22 +41,9 @@ fn upstream_for(map: &SlotMap, id: NodeId) -> Upstream {
 /// Chooses an in-sync replica of `master`: this node, one in its zone, or any. Falls back to
 /// `master`. A client keeps its replica, so that its reads do not go back in time.
 pub(super) fn reader_for(node: &Node, map: &SlotMap, master: NodeId, client_id: u64) -> NodeId {
-    let topology = map.topology();
     let live = node.live.load();
-    // Only a master redirects reads of keys that have migrated.
-    let Some(shard) = topology
-        .shard_of(master)
-        .filter(|shard| topology.moves.open_slots_of(shard.id).next().is_none())
-    else {
-        return master;
-    };
-    let replicas = shard.replicas().filter_map(|id| topology.nodes.get(&id)).filter(|replica| {
-        let health = node.cluster.health.load().of(replica.id);
-        health.liveness == Liveness::Online
-            && !health.loading
-            && shard.in_sync.members.contains(&replica.member())
-    });
-    let mut ranked: SmallVec<[_; 4]> = replicas
+    let Some(shard) = map.topology().shard_of(master) else { return master };
+    let mut ranked: SmallVec<[_; 4]> = readable_replicas(node, map, shard)
         .map(|replica| {
             ((map.me() != Some(replica.id), replica.zone != live.settings.zone), replica.id)
         })
@@ -64,6 +51,24 @@ pub(super) fn reader_for(node: &Node, map: &SlotMap, master: NodeId, client_id: 
     let Some(nearest) = ranked.iter().map(|(distance, _)| *distance).min() else { return master };
     ranked.retain(|(distance, _)| *distance == nearest);
     ranked[client_id as usize % ranked.len()].1
+}
+
+/// The replicas of a shard that may serve a read port.
+pub(super) fn readable_replicas<'m>(
+    node: &'m Node,
+    map: &'m SlotMap,
+    shard: &'m Shard,
+) -> impl Iterator<Item = &'m slotward_topology::Node> {
+    let topology = map.topology();
+    // Only a master redirects reads of keys that have migrated.
+    let has_open_slots = topology.moves.open_slots_of(shard.id).next().is_some();
+    shard.replicas().filter_map(|id| topology.nodes.get(&id)).filter(move |replica| {
+        let health = node.cluster.health.load().of(replica.id);
+        !has_open_slots
+            && health.liveness == Liveness::Online
+            && !health.loading
+            && shard.in_sync.members.contains(&replica.member())
+    })
 }
 
 /// The shards that own or import slots.

@@ -147,6 +147,11 @@ impl OutgoingFeeds {
         }
     }
 
+    /// Call when a deposed master discards writes. Its successor may repeat their events.
+    pub fn on_writes_discarded(&self) {
+        self.feeds.read().values().for_each(|feed| feed.send(&FeedMessage::Discarded));
+    }
+
     /// Whether this node is the first of its cluster to see the changes to a key. A replica and the
     /// target of a slot move only repeat what another node has reported.
     pub(crate) fn is_origin_of(&self, key: &[u8]) -> bool {

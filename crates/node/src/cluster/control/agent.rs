@@ -459,7 +459,7 @@ impl Agent {
             stream.on_ack(ack.seq);
         }
         if let NodeEvent::HistoryEnded { epoch, end } = event {
-            self.log_discarded_writes(epoch, end);
+            self.report_discarded_writes(epoch, end);
         }
         self.step(event);
     }
@@ -608,8 +608,8 @@ impl Agent {
         }
     }
 
-    /// Logs the writes discarded after this node was deposed as master of `epoch`.
-    fn log_discarded_writes(&self, epoch: Epoch, end: ReplOffset) {
+    /// Reports the writes discarded after this node was deposed as master of `epoch`.
+    fn report_discarded_writes(&self, epoch: Epoch, end: ReplOffset) {
         let me = self.machine.member();
         let shard = self.machine.topology().and_then(|topology| topology.shard_of(me.node));
         let deposed_this_node =
@@ -621,6 +621,7 @@ impl Agent {
         if lost == 0 {
             tracing::info!(%epoch, %end, to = %to.node, "deposed: the new master has all writes");
         } else {
+            self.node.pubsub.feeds.on_writes_discarded();
             tracing::warn!(
                 %epoch, %taken, %end, to = %to.node,
                 "deposed: discarding {lost} bytes of unreplicated writes"

@@ -6,8 +6,8 @@
 //! [`GAP_CHANNEL`], and the caches of proxy clients are flushed.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
@@ -61,6 +61,8 @@ pub(super) struct Hub {
     holds_too_much: Notify,
     /// The masters that have data, as of the last tick.
     masters: RefCell<BTreeMap<NodeId, Epoch>>,
+    /// The replicas that serve read ports, as of the last tick.
+    replicas: RefCell<BTreeSet<NodeId>>,
     topology_version: Cell<u64>,
     has_gap: Cell<bool>,
 }
@@ -76,6 +78,7 @@ pub(super) async fn run(worker: Rc<Worker>, mut requests: mpsc::UnboundedReceive
         has_held: Notify::new(),
         holds_too_much: Notify::new(),
         masters: RefCell::default(),
+        replicas: RefCell::default(),
         topology_version: Cell::new(0),
         has_gap: Cell::new(false),
     });
@@ -177,6 +180,12 @@ impl Hub {
         if has_new_master {
             self.flush_caches();
         }
+        // Neither does a replica that has fallen behind, and its clients now read elsewhere.
+        let replicas = shards.iter().flat_map(|shard| peers::readable_replicas(node, &map, shard));
+        let before = self.replicas.replace(replicas.map(|replica| replica.id).collect());
+        if !before.is_subset(&self.replicas.borrow()) {
+            self.flush_reader_caches();
+        }
         if !is_new && !self.receivers.borrow().is_empty() {
             return;
         }
@@ -199,6 +208,7 @@ impl Hub {
         let feeds = &self.worker.node.network.feeds;
         self.receivers.take();
         self.masters.take();
+        self.replicas.take();
         self.has_gap.set(false);
         feeds.connected.write().clear();
         feeds.missing_count.store(0, Ordering::Relaxed);
@@ -229,8 +239,7 @@ impl Hub {
         if receiver.has_slots.get() {
             self.report_gap();
         } else {
-            let tracking = &self.worker.node.tracking;
-            tracking.flush_caches(|client| client.has_flag(mark::PROXY_CLIENT | mark::READER));
+            self.flush_reader_caches();
         }
     }
 
@@ -254,7 +263,7 @@ impl Hub {
         }
     }
 
-    fn report_gap(&self) {
+    pub(super) fn report_gap(&self) {
         let node = &self.worker.node;
         self.flush_caches();
         if !self.has_gap.replace(true) {
@@ -265,6 +274,11 @@ impl Hub {
 
     pub(super) fn flush_caches(&self) {
         self.worker.node.tracking.flush_caches(|client| client.has_flag(mark::PROXY_CLIENT));
+    }
+
+    fn flush_reader_caches(&self) {
+        let tracking = &self.worker.node.tracking;
+        tracking.flush_caches(|client| client.has_flag(mark::PROXY_CLIENT | mark::READER));
     }
 
     pub(super) fn on_notification(&self, notification: Notification) {

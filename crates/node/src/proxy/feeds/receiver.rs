@@ -186,6 +186,7 @@ impl Receiver {
                         node.tracking.forward_invalidation(reader.client(), Some(keys));
                     }
                     FeedMessage::InvalidateAll => hub.flush_caches(),
+                    FeedMessage::Discarded => hub.report_gap(),
                     FeedMessage::HasSlots(has_slots) => {
                         if self.has_slots.replace(has_slots) && !has_slots && is_confirmed {
                             self.ended_epoch.set(hub.epoch_of(self.id));
