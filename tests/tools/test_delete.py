@@ -132,12 +132,29 @@ def test_expire_keeps_to_its_type_condition_and_rate(start_node):
     client = Client(node)
     client.pipeline([["SET", f"s:{number}", 1] for number in range(30)] + [["SET", "s:soon", 1, "EX", 100],
                                                                             ["HSET", "s:hash", "f", 1]])
+    for condition, count in (("--nx", 31), ("--lt", 32)):
+        assert len(tool(node.address, "expire", "s:*", 10, condition, "--dry-run")[0].split()) == count
     started = time.monotonic()
     assert "Set the TTL of 30 keys" in tool(node.address, "expire", "s:*", 500, "--lt", "--type", "string",
                                             "--rate", 60, "--yes")[1]
     assert time.monotonic() - started > 0.4
     assert 400 < client.call("TTL", "s:0") <= 500 and client.call("TTL", "s:soon") <= 100
     assert client.call("TTL", "s:hash") == -1
+
+
+def test_a_key_that_has_become_another_type_since_the_scan_is_kept(start_node):
+    node = start_node()
+    client = Client(node)
+    client.pipeline([["SET", number, 1] for number in range(40)])
+    replace = "local all = redis.call('KEYS', '*') redis.call('FLUSHALL') for _, key in ipairs(all) do " \
+              "redis.call('SADD', key, 1) end return #all"
+    with concurrent.futures.ThreadPoolExecutor() as pool:
+        deletion = pool.submit(tool, node.address, "delete", "*", "--type", "string", "--rate", 20, "--yes")
+        eventually(lambda: client.check("DBSIZE") < 40, "the first deletions")
+        replaced = client.check("EVAL", replace, 0)
+        deletion.result()
+    # One key can be between its check and its deletion.
+    assert client.check("DBSIZE") >= replaced - 1
 
 
 def test_a_restricted_user_deletes_only_its_own_keys(start_node):

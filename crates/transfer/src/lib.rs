@@ -26,7 +26,7 @@ pub use import::{ImportCounts, Importer, Line};
 pub use memory::{KEY_OVERHEAD_BYTES, NoRoom, NodeMemory, parse_slot_stats};
 pub use router::{Endpoint, Router};
 pub use scan::Selection;
-pub use sweep::{Action, Sweep, SweepCounts};
+pub use sweep::{Action, Sweep, SweepCounts, TtlCondition};
 
 /// Why a transfer stopped.
 #[derive(Debug, thiserror::Error)]

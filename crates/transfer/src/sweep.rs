@@ -38,17 +38,24 @@ const REPLICA_TIMEOUT_MS: &[u8] = b"5000";
 /// What a sweep does to each key.
 #[derive(Debug, Clone, Copy)]
 pub enum Action {
-    /// Nothing: a dry run.
-    Count,
     /// `UNLINK`.
     Delete,
     /// `EXPIRE`.
     Expire {
         /// The TTL.
         seconds: u64,
-        /// An option of the command, such as `NX`.
-        condition: Option<&'static str>,
+        /// Which keys get it, if not all.
+        condition: Option<TtlCondition>,
     },
+}
+
+/// An option of `EXPIRE`.
+#[derive(Debug, Clone, Copy)]
+pub enum TtlCondition {
+    /// `NX`.
+    HasNone,
+    /// `LT`.
+    IsLonger,
 }
 
 /// The progress of a sweep. A key that a later pass finds again counts again.
@@ -56,7 +63,7 @@ pub enum Action {
 pub struct SweepCounts {
     /// An estimate of the keys that were examined.
     pub scanned: u64,
-    /// Keys that matched.
+    /// Keys that matched. A dry run leaves out those that it would not change.
     pub found: u64,
     /// Keys that were deleted, or got the TTL.
     pub changed: u64,
@@ -81,6 +88,7 @@ pub struct Sweep {
     router: Router,
     selection: Selection,
     action: Action,
+    is_dry_run: bool,
     keys_per_second: Option<NonZeroU32>,
     /// The slots that the next pass must cover.
     remaining: SlotRanges,
@@ -106,6 +114,7 @@ impl Sweep {
             router,
             selection,
             action,
+            is_dry_run: false,
             keys_per_second,
             remaining: SlotRanges::full(),
             pass: None,
@@ -114,6 +123,12 @@ impl Sweep {
             next_batch_at: Instant::now(),
             stalled_at: None,
         }
+    }
+
+    /// Whether only to report the keys that would be changed.
+    #[must_use]
+    pub fn dry_run(self, is_dry_run: bool) -> Sweep {
+        Sweep { is_dry_run, ..self }
     }
 
     /// The progress so far.
@@ -142,7 +157,7 @@ impl Sweep {
         self.remaining = SlotRanges::full();
         self.pass = None;
         self.queue.clear();
-        if matches!(self.action, Action::Count) {
+        if self.is_dry_run {
             self.counts = SweepCounts::default();
         }
         sleep(RETRY_INTERVAL).await;
@@ -188,7 +203,7 @@ impl Sweep {
     async fn end_pass(&mut self) -> Result<(), Error> {
         let Some(pass) = self.pass.take() else { return Ok(()) };
         // A dry run changes nothing that could be undone, and would count keys twice.
-        if matches!(self.action, Action::Count) {
+        if self.is_dry_run {
             return Ok(());
         }
         // First, so that a failover after the checks below loses nothing.
@@ -240,11 +255,16 @@ impl Sweep {
         let per_batch = self.keys_per_second.map(|rate| rate.get().div_ceil(BATCHES_PER_SECOND));
         let count = per_batch.map_or(usize::MAX, |count| count as usize).min(BATCH_KEYS_MAX);
         let keys: Vec<_> = self.queue.drain(..count.min(self.queue.len())).collect();
+        if self.is_dry_run {
+            return self.keep_changeable(keys).await;
+        }
         let (name, arguments) = match self.action {
-            Action::Count => return Ok(keys),
             Action::Delete => ("UNLINK", Vec::new()),
             Action::Expire { seconds, condition } => {
-                let condition = condition.map(str::to_owned);
+                let condition = condition.map(|condition| match condition {
+                    TtlCondition::HasNone => "NX".to_owned(),
+                    TtlCondition::IsLonger => "LT".to_owned(),
+                });
                 ("EXPIRE", [seconds.to_string()].into_iter().chain(condition).collect())
             }
         };
@@ -254,6 +274,7 @@ impl Sweep {
             tokio::time::sleep_until(start.into()).await;
             self.next_batch_at = start + Duration::from_secs(keys.len() as u64) / rate.get();
         }
+        let keys = self.keep_selected_type(keys).await?;
         let arguments: Vec<&[u8]> = arguments.iter().map(String::as_bytes).collect();
         let requests: Vec<_> = keys.iter().map(|key| key_command(name, key, &arguments)).collect();
         let replies = self.router.read(&requests).await?;
@@ -268,6 +289,46 @@ impl Sweep {
             self.stalled_at = None;
         }
         Ok(keys)
+    }
+
+    /// Drops the keys that have become another type while they were queued.
+    async fn keep_selected_type(&mut self, keys: Vec<Vec<u8>>) -> Result<Vec<Vec<u8>>, Error> {
+        let Selection::Matching { type_name: Some(wanted), .. } = self.selection.clone() else {
+            return Ok(keys);
+        };
+        self.keep_if("TYPE", keys, |reply| reply.as_str() == Some(&wanted)).await
+    }
+
+    /// Drops the keys that the condition of `EXPIRE` would skip.
+    async fn keep_changeable(&mut self, keys: Vec<Vec<u8>>) -> Result<Vec<Vec<u8>>, Error> {
+        let Action::Expire { seconds, condition: Some(condition) } = self.action else {
+            return Ok(keys);
+        };
+        let is_met = |ttl: i64| match condition {
+            TtlCondition::HasNone => ttl == -1,
+            TtlCondition::IsLonger => ttl == -1 || ttl > seconds.cast_signed(),
+        };
+        self.keep_if("TTL", keys, |reply| reply.as_integer().is_some_and(is_met)).await
+    }
+
+    /// Runs a command on each key, and keeps those with a wanted reply. Keys that the user may not
+    /// read are kept too, so that the change reports them.
+    async fn keep_if(
+        &mut self,
+        command: &'static str,
+        keys: Vec<Vec<u8>>,
+        is_wanted: impl Fn(&Value) -> bool,
+    ) -> Result<Vec<Vec<u8>>, Error> {
+        let requests: Vec<_> = keys.iter().map(|key| key_command(command, key, &[])).collect();
+        let mut kept = Vec::new();
+        for (key, reply) in keys.into_iter().zip(self.router.read(&requests).await?) {
+            if is_key_denied(&reply) || is_wanted(&checked(reply)?) {
+                kept.push(key);
+            } else {
+                self.counts.found -= 1;
+            }
+        }
+        Ok(kept)
     }
 }
 

@@ -9,7 +9,7 @@ use clap::Args;
 use slotward_admin_client::access::Access;
 use slotward_admin_client::client::any_bytes;
 use slotward_config::bytes_of;
-use slotward_transfer::{Action, Selection, Sweep};
+use slotward_transfer::{Action, Selection, Sweep, TtlCondition};
 
 use super::export::parse_type;
 use super::{Meter, connect, interruptible, keys, report};
@@ -60,16 +60,17 @@ pub fn delete(access: &Access, options: &Options) -> ExitCode {
 
 /// Runs `expire`.
 pub fn expire(access: &Access, options: &ExpireOptions) -> ExitCode {
-    let condition = options.nx.then_some("NX").or(options.lt.then_some("LT"));
+    let condition = options
+        .nx
+        .then_some(TtlCondition::HasNone)
+        .or(options.lt.then_some(TtlCondition::IsLonger));
     run(access, &options.keys, Action::Expire { seconds: options.seconds, condition })
 }
 
 fn run(access: &Access, options: &Options, action: Action) -> ExitCode {
-    if options.dry_run {
-        return super::run(sweep(access, options, Action::Count));
-    }
     // Before signals are caught, so that Ctrl-C ends the question.
     if !options.yes
+        && !options.dry_run
         && let Err(error) = confirm(access, options, action)
     {
         return slotward_admin_client::output::exit_code(Err(error));
@@ -96,15 +97,16 @@ async fn sweep(access: &Access, options: &Options, action: Action) -> anyhow::Re
     let Options { pattern, type_name, db, rate, .. } = options;
     let selection =
         Selection::Matching { pattern: bytes_of(pattern), type_name: type_name.clone() };
-    let mut sweep = Sweep::new(connect(access, *db).await?, selection, action, *rate);
+    let mut sweep =
+        Sweep::new(connect(access, *db).await?, selection, action, *rate).dry_run(options.dry_run);
     let outcome = interruptible(run_to_end(&mut sweep, options.dry_run)).await;
     let counts = sweep.counts();
     report(&match action {
-        Action::Count => format!("Found {}. Nothing was changed.", keys(counts.found)),
+        _ if options.dry_run => format!("Found {}. Nothing was changed.", keys(counts.found)),
         Action::Delete => format!("Deleted {}.", keys(counts.changed)),
         Action::Expire { .. } => format!("Set the TTL of {}.", keys(counts.changed)),
     });
-    outcome.context("not all keys were covered; it is safe to run this again")?;
+    outcome.context("not all keys were covered")?;
     if counts.unconfirmed > 0 {
         report(
             "Warning: some replicas have not confirmed the changes, so a failover may undo them.",

@@ -43,8 +43,8 @@ pub(super) async fn delete(ctx: &RequestContext<'_>) -> Result<Response, ApiErro
     let total = super::command::total_keys(&ctx.client).await?;
     let selection =
         Selection::Matching { pattern: pattern.unwrap_or(b"*".to_vec()), type_name: kind };
-    let action = if is_dry_run { Action::Count } else { Action::Delete };
-    let mut sweep = Sweep::new(transfer::connect(&ctx.client).await?, selection, action, None);
+    let router = transfer::connect(&ctx.client).await?;
+    let mut sweep = Sweep::new(router, selection, Action::Delete, None).dry_run(is_dry_run);
     let (events, response) = ctx.client.console.streams.open()?;
     tokio::spawn(async move {
         let outcome = run_sweep(&mut sweep, total, &events).await;
