@@ -13,7 +13,7 @@ from support.command_table import Client
 from support.harness import HOST, eventually
 from support.proxy import fails, running
 from support.resp import Connection, Status
-from support.shards import hand_over, replica_of
+from support.shards import SLOT, hand_over, open_slot, replica_of
 
 FULL = "max number of clients reached"
 RESERVED = 64
@@ -86,6 +86,44 @@ def test_a_leak_replaces_neither_an_administrator_nor_an_operator(start_node):
         for command in (["SELECT", 1], ["MULTI"], ["EVAL", "return 1", 0], ["SUBSCRIBE", "news"], ["KEYS", "*"]):
             assert fails(Connection(node.port).call(*command), FULL), command
         assert admin.check("CONFIG", "SET", "maxclients", 1000) == Status(b"OK")
+
+
+def test_a_leak_does_not_replace_a_user_who_may_end_it(start_node):
+    node = start_node("--maxclients", 3, "--requirepass", "secret", "--user", "app", "on", "nopass", "+ping")
+    with contextlib.ExitStack() as stack:
+        fill(stack, node.port, "secret")
+        admin = Connection(node.port)
+        admin.call("AUTH", "secret")
+        for _ in range(2 * RESERVED):
+            stack.enter_context(contextlib.closing(Connection(node.port))).call("AUTH", "app", "")
+        assert admin.call("CLIENT", "KILL", "USER", "app") > RESERVED // 2
+
+
+def test_keys_migrate_between_full_nodes(folder):
+    with running(harness.Cluster(folder, masters=2, options=("--maxclients", "30"))) as cluster, \
+            contextlib.ExitStack() as stack:
+        source, target = cluster.master_of("b"), cluster.master_of("a")
+        source.call("SET", "b", "kept")
+        for node in (source, target):
+            fill(stack, node.port)
+            leak(stack, node.port, 10)
+        open_slot(source, target)
+        assert source.call("MIGRATE", HOST, target.port, "b", 0, 5000) == "OK"
+        assert target.call("CLUSTER", "COUNTKEYSINSLOT", SLOT) == 1
+
+
+def test_idle_connections_leave_descriptors_for_a_snapshot(start_node):
+    http_port = harness.free_port()
+    node = start_node("--http-port", http_port)
+    resource.prlimit(node.pid, resource.RLIMIT_NOFILE, (256, 256))
+    with contextlib.ExitStack() as stack:
+        admin = Client(node)
+        leak(stack, node.port, 300)
+        assert fails(Connection(node.port).call("GET", "key"), FULL)
+        leak(stack, http_port, 100)
+        with urllib.request.urlopen(f"http://{HOST}:{http_port}/health/ready", timeout=30):
+            assert admin.check("SAVE") == Status(b"OK")
+        assert len(os.listdir(f"/proc/{node.pid}/fd")) < 250
 
 
 def test_health_checks_and_administrators_get_in_without_descriptors(start_node):

@@ -26,6 +26,8 @@ use crate::routes::{Site, dispatch};
 /// Maximum concurrent connections per address. Beyond it the oldest is evicted, so idle connections
 /// cannot lock clients out.
 pub const CONNECTIONS_MAX: usize = 128;
+/// The same while descriptors are short, so that some remain for files.
+const CONNECTIONS_MAX_WITHOUT_HEADROOM: usize = 8;
 /// Timeout for reading a request head, and for idle connections. Prometheus scrapes every 15
 /// seconds and reuses its connection.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(20);
@@ -58,6 +60,10 @@ pub async fn serve<S: Site>(site: Arc<S>, listener: TcpListener) {
     loop {
         match listener.accept().await {
             Ok((stream, peer)) => {
+                connections.make_room(match DescriptorReserve::has_headroom(&stream) {
+                    true => CONNECTIONS_MAX,
+                    false => CONNECTIONS_MAX_WITHOUT_HEADROOM,
+                });
                 let is_streaming = Arc::default();
                 let task = tokio::spawn(connection(
                     Arc::clone(&site),
@@ -65,7 +71,9 @@ pub async fn serve<S: Site>(site: Arc<S>, listener: TcpListener) {
                     peer,
                     Arc::clone(&is_streaming),
                 ));
-                connections.add(task.abort_handle(), is_streaming);
+                connections.0.push_back((task.abort_handle(), is_streaming));
+                // An evicted connection keeps its descriptor until its task has run.
+                tokio::task::yield_now().await;
             }
             Err(error) if DescriptorReserve::release_for(&listener, &error) => {}
             Err(error)
@@ -85,18 +93,18 @@ pub async fn serve<S: Site>(site: Arc<S>, listener: TcpListener) {
 struct Connections(VecDeque<(AbortHandle, Arc<AtomicBool>)>);
 
 impl Connections {
-    fn add(&mut self, connection: AbortHandle, is_streaming: Arc<AtomicBool>) {
-        if self.0.len() >= CONNECTIONS_MAX {
+    /// Evicts one connection if there are `limit` or more.
+    fn make_room(&mut self, limit: usize) {
+        if self.0.len() >= limit {
             self.0.retain(|(connection, _)| !connection.is_finished());
         }
         // Prefer evicting non-streaming connections: event streams belong to authenticated users.
         let at = self.0.iter().position(|(_, is_streaming)| !is_streaming.load(Ordering::Relaxed));
-        if self.0.len() >= CONNECTIONS_MAX
+        if self.0.len() >= limit
             && let Some((oldest, _)) = self.0.remove(at.unwrap_or(0))
         {
             oldest.abort();
         }
-        self.0.push_back((connection, is_streaming));
     }
 }
 

@@ -218,6 +218,7 @@ fn auth(call: &mut NodeCall<'_>) -> CommandResult {
     };
     let account = acl::authenticate_user(call, name, password).ok_or(WRONG_PASSWORD)?;
     call.conn.set_account(Some(account));
+    call.conn.rank_login(call.node);
     call.reply.ok();
     Ok(())
 }
@@ -267,6 +268,7 @@ fn hello(call: &mut NodeCall<'_>) -> CommandResult {
         ));
     }
     call.conn.set_account(account);
+    call.conn.rank_login(call.node);
     if let Some(name) = name {
         call.conn.client.names.lock().name = name;
     }

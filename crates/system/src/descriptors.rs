@@ -92,7 +92,7 @@ impl DescriptorReserve {
     pub fn has_headroom(opened: &impl AsFd) -> bool {
         let limit = open_files_limit();
         let number = u64::from(opened.as_fd().as_raw_fd().unsigned_abs());
-        number < limit - Self::HEADROOM_MAX.min(limit / 8) && Self::refill()
+        number < limit - Self::HEADROOM_MAX.min(limit / 4) && Self::refill()
     }
 }
 

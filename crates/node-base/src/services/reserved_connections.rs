@@ -25,10 +25,12 @@ const POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// What a connection has shown itself to be. The lowest is replaced first.
 #[derive(Debug, Clone, Copy)]
 pub enum Rank {
+    /// It has logged in as a user who may disconnect others.
+    Privileged = 1,
     /// It has run an administrative command.
-    Administrator = 1,
+    Administrator = 2,
     /// See [`Client::is_operator`].
-    Operator = 2,
+    Operator = 3,
 }
 
 #[derive(Debug)]
@@ -42,10 +44,16 @@ struct Entry {
 }
 
 impl Entry {
+    fn is_only_privileged(&self) -> bool {
+        self.rank.load(Ordering::Relaxed) == Rank::Privileged as u8
+    }
+
     /// A connection in its grace period outranks only the others that have shown nothing.
-    fn importance(&self) -> (u8, bool, i64) {
+    fn importance(&self, ignores_privilege: bool) -> (u8, bool, i64) {
+        let is_ignored = ignores_privilege && self.is_only_privileged();
+        let rank = if is_ignored { 0 } else { self.rank.load(Ordering::Relaxed) };
         let last_active = self.client.get().map_or(0, |it| it.last_active.load(Ordering::Relaxed));
-        (self.rank.load(Ordering::Relaxed), self.accepted_at.elapsed() < GRACE, last_active)
+        (rank, self.accepted_at.elapsed() < GRACE, last_active)
     }
 }
 
@@ -84,7 +92,11 @@ impl ReservedConnections {
         loop {
             {
                 let mut entries = self.entries.lock();
-                let least = (0..entries.len()).min_by_key(|index| entries[*index].importance());
+                // If most are privileged, then so is the application that leaks them.
+                let privileged = entries.iter().filter(|it| it.is_only_privileged()).count();
+                let ignores_privilege = privileged > entries.len() / 2;
+                let least = (0..entries.len())
+                    .min_by_key(|index| entries[*index].importance(ignores_privilege));
                 let Some(index) = least.filter(|_| entries.len() >= count) else { return false };
                 if entries[index].accepted_at.elapsed() >= GRACE {
                     let entry = entries.swap_remove(index);

@@ -44,9 +44,9 @@ impl Target {
         let node = &**call.node;
         let fencing_token = self.fencing_token(call);
         let request = self.encode_request(node, options, fencing_token, keys);
-        let preamble_len = usize::from(options.credentials.is_some()) + 1;
-        // Ignore the reply to the fencing token: older nodes do not support it.
-        let first_key = preamble_len + usize::from(fencing_token.is_some());
+        let login_len = usize::from(options.credentials.is_some());
+        let select_at = login_len + usize::from(fencing_token.is_some());
+        let first_key = select_at + 1;
         let purpose = match call.check_member_permissions() {
             Ok(()) => Purpose::Migrate,
             Err(_) => Purpose::RestrictedMigrate,
@@ -58,7 +58,8 @@ impl Target {
         let exchange =
             || self.exchange(node, (purpose, logs_out), &request, first_key + keys.len());
         let mut replies = if self.blocking { block_on(exchange) } else { exchange().await }?;
-        for reply in &replies[..preamble_len] {
+        // Ignore the reply to the fencing token: older nodes do not support it.
+        for reply in replies[..login_len].iter().chain([&replies[select_at]]) {
             if let Value::Error(text) = reply {
                 return Err(target_error(text));
             }
@@ -143,7 +144,6 @@ impl Target {
             let argv: Vec<&[u8]> = argv.into_iter().flatten().collect();
             encode_command(&mut out, argv);
         }
-        encode_command(&mut out, [&b"SELECT"[..], self.db.to_string().as_bytes()]);
         if let Some(Token { source, epoch, attempt }) = fencing_token {
             let argv = [
                 "SLOTWARD",
@@ -154,6 +154,8 @@ impl Target {
             ];
             encode_command(&mut out, argv.map(str::as_bytes));
         }
+        // After the fence, which admits a connection beyond the target's `maxclients`.
+        encode_command(&mut out, [&b"SELECT"[..], self.db.to_string().as_bytes()]);
         let name: &[u8] = if node.is_cluster() { b"RESTORE-ASKING" } else { b"RESTORE" };
         for dumped in keys {
             // If the key was deleted locally, restore it with a past expiry time, which deletes the

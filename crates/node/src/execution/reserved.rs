@@ -15,6 +15,15 @@ use crate::node::Node;
 pub const MAX_CLIENTS: &str = "ERR max number of clients reached";
 
 impl Conn {
+    /// Protects a reserved connection whose user may run `CLIENT KILL`. Call after a login.
+    pub fn rank_login(&self, node: &Node) {
+        if let (Some(reservation), Some(account)) = (&self.reservation, &self.account)
+            && account.may_run(node.commands.registry(), "client|kill")
+        {
+            reservation.raise(Rank::Privileged);
+        }
+    }
+
     /// Makes a reserved connection an ordinary one if there is room again. If there is not, closes it
     /// after the reply and returns `false`.
     pub fn leave_reserve(&mut self, node: &Node) -> bool {
@@ -44,11 +53,11 @@ impl ExecutionContext<'_> {
             reservation.raise(Rank::Operator);
             return Ok(());
         }
-        if request.info.flags.contains(Flags::ADMIN) {
+        let row = self.node.commands.registry().command(request.id);
+        if request.info.flags.contains(Flags::ADMIN) || row.name.eq_ignore_ascii_case("migrate") {
             reservation.raise(Rank::Administrator);
             return Ok(());
         }
-        let row = self.node.commands.registry().command(request.id);
         let is_administration =
             matches!(row.group, Group::Connection | Group::Server | Group::Cluster)
                 && !row.selects_database
