@@ -139,6 +139,7 @@ soak: build test-tools
 	MAX_PAUSE_MS=900 $(PYTEST) -q -s --real-timing tests/migration/test_clusters.py
 	KEYS=1000000 $(PYTEST) -q -s tests/tools/test_transfer.py -k memory
 	KEYS=1000000 $(PYTEST) -q tests/tools/test_verify.py
+	KEYS=1000000 $(PYTEST) -q tests/tools/test_delete.py -k no_others
 	$(PYTHON) -m long.consistency --seed $(or $(SEED),1) --runs $(or $(RUNS),16) --duration 60
 	$(PYTHON) -m long.consistency --seed $(or $(SEED),1) --runs $(or $(RUNS),4) --duration 60 --proxy
 

@@ -82,6 +82,7 @@ impl Command {
             Command::Up(_) | Command::Down(_) | Command::Form(_) | Command::Apply(_) => {
                 Target::Explicit
             }
+            Command::Verify(_) | Command::Regions(_) => Target::Local,
             _ => Target::Implicit,
         }
     }

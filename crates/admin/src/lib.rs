@@ -52,7 +52,7 @@ pub struct BackupCommand {
 impl BackupCommand {
     /// Runs the command, and prints its result.
     pub fn run(&self) -> ExitCode {
-        run_connected(&self.access, Target::Implicit, &self.options, backup::backup)
+        run_connected(&self.access, Target::Local, &self.options, backup::backup)
     }
 }
 
@@ -177,7 +177,7 @@ pub struct TopCommand {
 impl TopCommand {
     /// Runs the command, and prints its result.
     pub fn run(&self) -> ExitCode {
-        run_connected(&self.access, Target::Implicit, &self.options, top::run)
+        run_connected(&self.access, Target::Local, &self.options, top::run)
     }
 }
 
@@ -193,7 +193,7 @@ pub struct ExportCommand {
 impl ExportCommand {
     /// Runs the command, and prints its result.
     pub fn run(&self) -> ExitCode {
-        run_connected(&self.access, Target::Implicit, &self.options, transfer::export::run)
+        run_connected(&self.access, Target::Local, &self.options, transfer::export::run)
     }
 }
 
@@ -303,6 +303,11 @@ fn run_connected<O>(
     let access = match access.resolve(target).and_then(|access| access.load()) {
         Ok(access) => access,
         Err(error) => return exit_code(Err(error)),
+    };
+    let access = match target {
+        // If there is no local cluster, the command says what it needs.
+        Target::Local => status::SentinelOptions::default().find_nodes(&access).unwrap_or(access),
+        Target::Implicit | Target::Explicit => access,
     };
     let code = run(&access, options);
     if code != ExitCode::SUCCESS && !stop::is_requested() {

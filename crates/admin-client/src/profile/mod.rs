@@ -62,6 +62,8 @@ pub(crate) struct Profile {
 pub enum Target {
     /// Also the environment and the current profile.
     Implicit,
+    /// The same, or else the cluster that `cluster up` starts. For commands that only read.
+    Local,
     /// Only the command line. For commands that list their own nodes, or are destructive.
     Explicit,
 }
@@ -75,7 +77,7 @@ pub(crate) fn resolve(
 ) -> anyhow::Result<(Profile, Option<String>)> {
     let mut environment = from_environment()?;
     // The credentials of a default cluster must not be sent to a different one.
-    let uses_default = name.is_none() && target == Target::Implicit && options.cluster.is_empty();
+    let uses_default = name.is_none() && target != Target::Explicit && options.cluster.is_empty();
     if !uses_default {
         environment.cluster.clear();
     }

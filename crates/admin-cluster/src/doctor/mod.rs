@@ -34,22 +34,12 @@ struct Report<'r> {
 
 /// Queries all nodes and sentinels.
 pub fn gather_facts(access: &Access, sentinels: &SentinelOptions) -> anyhow::Result<Facts> {
-    let access = &with_nodes(access, sentinels)?;
+    let access = &sentinels.find_nodes(access)?;
     let facts = collect::facts(access, sentinels)?;
     if facts.nodes.is_empty() {
         access.reject_sentinel_of_group()?;
     }
     Ok(facts)
-}
-
-/// Without `--cluster`, finds the nodes as `status` does.
-fn with_nodes(access: &Access, sentinels: &SentinelOptions) -> anyhow::Result<Access> {
-    if access.has_seeds() {
-        return Ok(access.clone());
-    }
-    let report = sentinels.source(access).report(super::CALL_TIMEOUT)?;
-    let nodes = report.nodes().map(|node| node.endpoint(access.uses_tls()));
-    Ok(access.with_seeds(nodes.collect()))
 }
 
 /// Prints the findings and returns the number of serious ones.

@@ -66,6 +66,16 @@ impl SentinelOptions {
         Source { access: access.clone(), sentinel_password: password, addresses }
     }
 
+    /// Without `--cluster`, finds the nodes as `status` does.
+    pub fn find_nodes(&self, access: &Access) -> anyhow::Result<Access> {
+        if access.has_seeds() {
+            return Ok(access.clone());
+        }
+        let report = self.source(access).report(CALL_TIMEOUT)?;
+        let nodes = report.nodes().map(|node| node.endpoint(access.uses_tls()));
+        Ok(access.with_seeds(nodes.collect()))
+    }
+
     /// Connects to a sentinel.
     pub(crate) fn connect(&self, access: &Access, address: &str) -> anyhow::Result<Client> {
         let mut client = access.connect_without_login(address, CALL_TIMEOUT)?;
