@@ -36,9 +36,9 @@ impl Restore {
     fn insert(&self, graph: &mut Graph, row: u32, node: &SavedNode<'_>) {
         graph.add_node(row, node.level);
         for (layer, links) in node.layers().enumerate() {
-            for other in links.iter().filter_map(|link| self.rows[*link].checked_sub(1)) {
-                graph.try_link(row, other, layer);
-            }
+            let others = links.iter().filter_map(|link| self.rows[*link].checked_sub(1));
+            others.clone().for_each(|other| graph.prefetch_links(other, layer));
+            others.for_each(|other| graph.try_link(row, other, layer));
         }
     }
 }
