@@ -19,6 +19,7 @@ pub(crate) fn docs() -> Result<(), String> {
     // The command reference comes from a running node.
     rust_tests::build_binary()?;
     let tests = [
+        "tests/docs/test_charts.py",
         "tests/docs/test_docs.py",
         "tests/scenarios/test_combinations.py::test_the_manual_has_the_table",
     ];
