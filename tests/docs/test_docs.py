@@ -2,6 +2,7 @@
 compatibility names what the comparison with real servers passes over."""
 
 import os
+import re
 
 from support.harness import ROOT
 from support.resp import Connection
@@ -89,4 +90,8 @@ def test_the_page_of_commands_is_fresh(shared_node):
 def test_every_explained_difference_is_on_the_page_of_compatibility():
     from conformance.runner import EXPLAINED
     page = (ROOT / "docs/reference/compatibility.md").read_text()
-    assert [why for *_, why in EXPLAINED if f"- {why}\n" not in page] == []
+    section = page.split("\n## Replies that differ\n")[1].split("\n## ")[0]
+    examples = re.findall(r"^\| `([^`]+)`", section, re.MULTILINE)
+    prose = " ".join(section.split())
+    missing = [quote for *_, quote in EXPLAINED if quote not in (prose if quote.endswith(".") else examples)]
+    assert missing == []
