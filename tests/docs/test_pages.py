@@ -22,14 +22,14 @@ from typing import NamedTuple
 import pytest
 
 from support import netns, s3_server, timing
-from support.harness import BINARY, eventually
+from support.harness import BINARY, ROOT, eventually
 from support.machines import Machines
 from support.pages import blocks, commands
 
 pytestmark = [pytest.mark.privileged, pytest.mark.skipif(netns.why_not() is not None, reason=str(netns.why_not()))]
 
 OPERATOR = "10.0.9.9"
-PAGES = ["first-steps", "migration", "cluster", "backup", "users", "tls", "monitoring", "regions"]
+PAGES = ["first-steps", "migration", "cluster", "backup", "users", "tls", "monitoring", "regions", "upgrades"]
 SERVER = re.compile(r"^(slotward (server|sentinel)|redis-server|redis-sentinel)\b")
 
 
@@ -155,6 +155,23 @@ OLD_GROUP = [("conf", ["# /etc/redis/redis.conf", "protected-mode no", "dir /var
 NEW_CLUSTER = [("sh", [
     "slotward server --port 7000 --cluster-enabled yes --protected-mode no  # on 10.0.1.1 to 10.0.1.2",
     "slotward cluster create --masters 2 10.0.1.{1,2}:7000"])]
+# The cluster that cluster.md begins with.
+SERVICES = [("conf", ["# /etc/slotward/slotward.conf", "port 7000", "cluster-enabled yes", "protected-mode no",
+                      "dir /var/lib/slotward"]),
+            ("sh", ["systemctl enable --now slotward  # on 10.0.0.1 to 10.0.0.6",
+                    "slotward cluster create 10.0.0.{1,2,3,4,5,6}:7000"])]
+# What production.md asks for in prose: a configuration and certificates on each machine.
+CERTIFICATE = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 365"
+PREPARED = [("conf", ["# /etc/slotward/workload.conf", (ROOT / "deploy/config/queue.conf").read_text()]),
+            ("sh", ["true  # on 10.0.0.1 to 10.0.0.6"]),
+            ("sh", [f"{CERTIFICATE} -subj /CN=authority -keyout ca.key -out ca.crt",
+                    "cp ca.crt /etc/slotward",
+                    "for host in 10.0.0.{1..6}; do",
+                    f"{CERTIFICATE} -subj /CN=node -addext basicConstraints=critical,CA:FALSE"
+                    " -addext subjectAltName=IP:$host -CA ca.crt -CAkey ca.key -keyout node.key -out node.crt",
+                    "tar -c ca.crt node.crt node.key | ssh $host tar -x -C /etc/slotward",
+                    "done"])]
+SCRAPE = "curl -s --cacert /etc/slotward/ca.crt -u prometheus:METRICS_PASSWORD"
 
 
 class Story(NamedTuple):
@@ -173,6 +190,13 @@ STORIES = {
     "monitoring": Story("monitoring", before=NEW_CLUSTER),
     "regions": Story(
         "regions", before=[("sh", ["true  # on 10.0.1.1 to 10.0.1.4", "true  # on 10.0.2.1 to 10.0.2.3"])]),
+    "upgrades": Story("upgrades", before=SERVICES),
+    "production": Story(
+        "production", before=PREPARED,
+        after="redis-cli -c -h 10.0.0.6 -p 7000 --tls --cacert /etc/slotward/ca.crt --user app --pass APP_PASSWORD "
+              "SET key value  # wait for OK\n"
+              f"{SCRAPE} https://10.0.0.6:9121/metrics  # wait for redis_up\n"
+              f"{SCRAPE} https://10.0.0.3:9122/metrics  # wait for slotward_shard_serving"),
     "migration by a dump file": Story(
         "migration", ("Before you begin", "A dump file"), old_server(),
         "redis-cli -h 10.0.0.1 GET old  # wait for data"),

@@ -1,4 +1,4 @@
-"""`systemctl enable --now slotward` and `systemctl restart slotward`, on a machine of `machines.py`. The server gets
+"""`systemctl enable --now UNIT` and `systemctl restart slotward`, on a machine of `machines.py`. The process gets
 the arguments of the packaged unit, so a page that names another configuration file fails."""
 
 import contextlib
@@ -11,7 +11,7 @@ import socket
 import subprocess
 import sys
 
-UNIT = pathlib.Path(__file__).parents[2] / "deploy/systemd/slotward.service"
+UNITS = pathlib.Path(__file__).parents[2] / "deploy/systemd"
 LOG = pathlib.Path("/var/lib/slotward.log")
 
 
@@ -26,9 +26,9 @@ def servers() -> list[int]:
     return found
 
 
-def start() -> None:
+def start(unit: str) -> None:
     """Starts the unit's command, and waits until it is ready, as systemd does with `Type=notify`."""
-    (arguments,) = re.findall(r"^ExecStart=\S+ (.*)", UNIT.read_text(), re.M)
+    (arguments,) = re.findall(r"^ExecStart=\S+ (.*)", (UNITS / f"{unit}.service").read_text(), re.M)
     name = f"slotward-{os.getpid()}"
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as ready, LOG.open("ab") as log:
         ready.bind(f"\0{name}")
@@ -51,5 +51,5 @@ if __name__ == "__main__":
         (running,) = servers()
         stop(running)
     else:
-        assert sys.argv[1:] == ["enable", "--now", "slotward"], sys.argv
-    start()
+        assert sys.argv[1:-1] == ["enable", "--now"], sys.argv
+    start(sys.argv[-1])
