@@ -9,7 +9,7 @@ from support.disks import Disk
 from support.encryption import KeyFile
 from support.regions import certificate_options
 
-from . import client
+from . import client, configurations
 from .guarantees import MIB
 from .links import Link
 from .sites import Layout, Site
@@ -62,6 +62,10 @@ class Deployment:
         self.maxmemory = tiered_maxmemory if scenario.tier else MAXMEMORY
         self.tier_size = TIER_SIZE * scenario.tier
         self.key_options = KeyFile(folder).options if scenario.encryption else ()
+        if scenario.production:
+            replicas = configurations.replicas_needed(scenario.application)
+            self.layouts = [layout._replace(replicas=replicas) if layout.replicas else layout
+                            for layout in self.layouts]
         self.sites = [site_class(folder / name, layout, lambda node, name=name: self.node_options(node, name))
                       for name, layout in zip(("east", "west"), self.layouts, strict=False)]
         self.primary = self.sites[0]
@@ -80,6 +84,9 @@ class Deployment:
             self.disks[node] = Disk(node)
         options = ["--maxmemory", self.maxmemory, "--maxmemory-policy", scenario.policy, *self.key_options,
                    "--io-threads", harness.PRODUCTION_WORKERS if scenario.workers else 1, *self.settings]
+        if scenario.production:
+            # First, so that the scenario's `maxmemory` overrides the file's.
+            options[:0] = ["--include", configurations.path_for(scenario.application)]
         if scenario.workers and zlib.crc32(scenario.name.encode()) % 2:
             # Half of the scenarios let connections gather, and the others keep all workers in use.
             options += ["--io-threads-always-active", "no"]
@@ -94,8 +101,10 @@ class Deployment:
         return options
 
     def all_headings(self):
+        needs_a_replica = self.scenario.production and configurations.replicas_needed(self.scenario.application) > 1
         return {"Every deployment", *self.headings, *["With an AOF"] * self.scenario.aof,
-                *["With in-sync writes"] * self.scenario.insync}
+                *["With in-sync writes"] * self.scenario.insync,
+                *["In a cluster with `min-replicas-to-write`"] * needs_a_replica}
 
     def start(self):
         for site in self.sites:

@@ -3,7 +3,7 @@
 import itertools
 import random
 
-from . import combinations
+from . import combinations, configurations
 from .scenario import CHOICES, Scenario
 
 # So many random scenarios are drawn to find one with a given pair. If none is possible, neither is the pair.
@@ -21,11 +21,11 @@ def is_possible(scenario):
 
 
 def pairs_of(scenario):
-    return set(itertools.combinations(zip(Scenario._fields, scenario, strict=True), 2))
+    return set(itertools.combinations(zip(CHOICES, scenario, strict=False), 2))
 
 
 def _all_pairs():
-    return [((first, one), (second, other)) for first, second in itertools.combinations(Scenario._fields, 2)
+    return [((first, one), (second, other)) for first, second in itertools.combinations(CHOICES, 2)
             for one in CHOICES[first] for other in CHOICES[second]]
 
 
@@ -37,6 +37,13 @@ def _draw(rng):
 def _with_pair(pair, rng):
     drawn = (_draw(rng)._replace(**dict(pair)) for _ in range(ATTEMPTS))
     return list(itertools.islice(filter(is_possible, drawn), CANDIDATES))
+
+
+def production_scenarios():
+    """Each of the manual's configurations on a cluster, through the common events."""
+    return [Scenario(application, "cluster", event, full=application == "cache", production=True,
+                     **configurations.choices_of(application))
+            for application in configurations.FILES for event in configurations.EVENTS]
 
 
 def plan(seed, required=()):

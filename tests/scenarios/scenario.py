@@ -2,6 +2,7 @@
 
 from typing import NamedTuple
 
+from . import configurations
 from .applications import APPLICATIONS
 from .deployments import DEPLOYMENTS
 from .events import EVENTS
@@ -28,6 +29,8 @@ class Scenario(NamedTuple):
     large_values: bool = False
     # Most keys have a TTL, in place of few.
     ttls: bool = False
+    # With the manual's configuration file for the application.
+    production: bool = False
 
     @property
     def evicts(self):
@@ -47,17 +50,21 @@ class Scenario(NamedTuple):
 
     def makes_sense(self):
         """Whether the event and the options fit together, and the application can live with the policy."""
+        if self.production and not (self.application in configurations.FILES
+                                    and self == self._replace(**configurations.choices_of(self.application))):
+            return False
         return (EVENTS[self.event].needs <= self.traits() and (self.aof or not self.aof_only)
                 and (not self.full or self.policy in APPLICATIONS[self.application].policies))
 
     def runs_on_redis(self):
         return (DEPLOYMENTS[self.deployment].runs_on_redis and EVENTS[self.event].runs_on_redis
-                and not (self.tier or self.insync or self.encryption))
+                and not (self.tier or self.insync or self.encryption or self.production))
 
 
 OPTIONS = Scenario._fields[4:]
+# What a set covers in pairs.
 CHOICES = {"application": list(APPLICATIONS), "deployment": list(DEPLOYMENTS), "event": list(EVENTS),
-           "policy": list(POLICIES), **{option: [False, True] for option in OPTIONS}}
+           "policy": list(POLICIES), **{option: [False, True] for option in OPTIONS if option != "production"}}
 
 
 def parse(name):
