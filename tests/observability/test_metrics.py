@@ -272,6 +272,28 @@ def test_sentinels_speak_for_nodes_that_are_gone(watched_group):
     eventually(lambda: values(port, "slotward_node_online")[gone] == 0, "the old master to be offline")
 
 
+def test_nodes_speak_for_their_embedded_sentinels(start_node):
+    ports = [free_port() for _ in range(4)]
+    nodes = [start_node("--cluster-enabled", "yes", "--cluster-port", free_port(), "--http-port", port)
+             for port in ports]
+    assert not values(ports[0], "slotward_sentinel_has_leader")
+    code, _, error = harness.run_binary("cluster", "create", "--masters", 4, *(node.address for node in nodes))
+    assert code == 0, error
+
+    def voters():
+        reporting = [port for port in ports if list(values(port, "slotward_shard_serving").values()) == [1] * 4]
+        silent = [port for port in ports if not values(port, "slotward_node_online")]
+        return reporting if (len(reporting), len(silent)) == (3, 1) else None
+    first, second, third = eventually(voters, "three voters to report, and the fourth node to say nothing")
+    assert list(values(first, "slotward_failover_lost_bytes_total").values()) == [0] * 4
+
+    nodes[ports.index(third)].kill()
+    eventually(lambda: sorted(values(first, "slotward_shard_serving").values()) == [0, 1, 1, 1], "one shard down")
+    eventually(lambda: value(first, "slotward_sentinel_has_leader") == 1, "a leader")
+    nodes[ports.index(second)].kill()
+    eventually(lambda: value(first, "slotward_sentinel_has_leader") == 0, "the majority to be lost")
+
+
 def test_a_sentinel_without_the_others_is_not_ready(watched_group):
     group, ports = watched_group
     # Whoever leads: one that is left alone may go on believing that it does.

@@ -72,8 +72,11 @@ fn start_embedded_sentinel(
         ..SentinelConfig::default()
     };
     let sentinel = slotward_sentinel::Embedded::start(config, on_group)?;
-    let introduce = Box::new(sentinel.peer_hint_callback());
-    Ok(EmbeddedSentinel { add_peer_hint: introduce, stop: Box::new(move || sentinel.stop()) })
+    Ok(EmbeddedSentinel {
+        add_peer_hint: Box::new(sentinel.peer_hint_callback()),
+        request_metrics: Box::new(sentinel.metrics_callback()),
+        stop: Box::new(move || sentinel.stop()),
+    })
 }
 
 /// Converts the settings to a `SentinelConfig`.

@@ -6,6 +6,9 @@ use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use tokio::sync::oneshot;
+
+use crate::shard_metrics::ShardMetrics;
 use crate::{Sentinel, SentinelConfig, SentinelError};
 
 const RESTART_INTERVAL: Duration = Duration::from_secs(1);
@@ -65,6 +68,18 @@ impl Embedded {
         let running = Arc::clone(&self.running);
         move |address| {
             lock(&running).iter().for_each(|sentinel| sentinel.peer_hint_callback()(address))
+        }
+    }
+
+    /// Returns a callback that requests the sentinel's metrics, in the Prometheus text format. It
+    /// drops the sender if the sentinel is restarting or has no vote.
+    pub fn metrics_callback(&self) -> impl Fn(oneshot::Sender<String>) + Send + use<> {
+        let running = Arc::clone(&self.running);
+        let metrics = Arc::new(ShardMetrics::default());
+        move |text| {
+            if let Some(sentinel) = &*lock(&running) {
+                sentinel.render_metrics(Arc::clone(&metrics), text);
+            }
         }
     }
 

@@ -30,6 +30,7 @@ mod process;
 mod raft;
 mod report;
 mod resp;
+mod shard_metrics;
 mod status;
 #[cfg(test)]
 mod testing;

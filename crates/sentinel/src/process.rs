@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use slotward_metrics::Exposition;
 use slotward_net::LocalHost;
 use slotward_proto::control::control_server::ControlServer;
 use slotward_proto::raft::raft_server::RaftServer;
@@ -36,6 +37,7 @@ use crate::http;
 use crate::raft::{Group, GroupConfig, GroupError, Member};
 use crate::report::Failure;
 use crate::resp::{self, Server};
+use crate::shard_metrics::ShardMetrics;
 use crate::watched::{self, MonitoredGroups};
 
 const ID_FILE: &str = "sentinel.id";
@@ -262,6 +264,21 @@ impl Sentinel {
     pub fn peer_hint_callback(&self) -> impl Fn(&str) + Send + use<> {
         let group = self.group.clone();
         move |grpc| group.add_peer_hint(grpc)
+    }
+
+    /// Starts to render `metrics` in the Prometheus text format. The sender is dropped if this
+    /// sentinel has no vote: nodes do not connect to it then, so it would report them all as down.
+    pub(crate) fn render_metrics(&self, metrics: Arc<ShardMetrics>, text: oneshot::Sender<String>) {
+        let control = self.server.control.clone();
+        let id = self.group.raft_id();
+        spawn_on(&self.resp.handle, async move {
+            let view = control.view().await;
+            let Some(view) = view.filter(|view| view.group.voters.contains(&id)) else { return };
+            let mut out = Exposition::default();
+            metrics.add_to(&view, &mut out);
+            // The request may have been cancelled.
+            let _ = text.send(out.render());
+        });
     }
 
     /// Shuts down gracefully: disconnects clients, transfers leadership and closes the log.

@@ -3,7 +3,6 @@
 //! A dead node cannot report itself down, so Prometheus scrapes it through the sentinel, as through
 //! an exporter. Only members of the topology and of watched groups are valid targets ([`scrape`]).
 
-mod lost;
 mod metrics;
 mod readiness;
 mod routes;
@@ -17,7 +16,7 @@ use slotward_http::{AccessDenied, Request, Route, Security, Site};
 
 use crate::config::SentinelConfig;
 use crate::resp::{self, Server};
-use lost::LostBytes;
+use crate::shard_metrics::ShardMetrics;
 use readiness::StartupChecks;
 use scrape::ScrapeConfig;
 
@@ -30,7 +29,7 @@ struct Http {
     security: Security,
     /// The accepted host names.
     allowed_hosts: Vec<String>,
-    lost_bytes: LostBytes,
+    shard_metrics: ShardMetrics,
     access: ScrapeConfig,
     console: Console,
     has_console: bool,
@@ -66,7 +65,7 @@ pub(crate) async fn serve(
             allows_plaintext: config.tls_port() != Some(config.port),
         },
         allowed_hosts: announced.into_iter().chain(&settings.http_hosts).cloned().collect(),
-        lost_bytes: LostBytes::default(),
+        shard_metrics: ShardMetrics::default(),
         access: ScrapeConfig::new(&config),
         console,
         startup: StartupChecks::default(),

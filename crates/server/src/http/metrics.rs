@@ -1,4 +1,4 @@
-//! `/metrics`: the node's `INFO` fields as Prometheus metrics.
+//! `/metrics`: the node's `INFO` fields as Prometheus metrics, and those of its embedded sentinel.
 //!
 //! The applier worker collects them, because the low-priority HTTP thread could be preempted while
 //! holding a lock that workers need (priority inversion). The result is cached, so scrapes take at
@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use slotward_http::{Bytes, Response, Status};
 use slotward_node::Node;
+use slotward_node::cluster::control::Control;
 use slotward_node_base::platform::clock;
 use slotward_node_commands::info;
 use tokio::sync::{Mutex, oneshot};
@@ -17,6 +18,8 @@ use tokio::sync::{Mutex, oneshot};
 const CACHE_TTL_FACTOR: u32 = 20;
 /// Timeout for the applier to collect the metrics.
 const COLLECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Timeout for the embedded sentinel's metrics. The node's own are served without them then.
+const SENTINEL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The cached response.
 #[derive(Default)]
@@ -40,21 +43,26 @@ impl Metrics {
         node.spawn_on_applier(move |_| async move {
             let started = Instant::now();
             let sections = ["everything", slotward_metrics::SECTION].map(str::to_owned);
+            let info = info::render(&task_node, &sections, info::PortKind::Direct);
+            let sentinel = Control::of(&task_node).sentinel_host.request_metrics();
             // The request may have been cancelled.
-            let _ = sender.send((
-                info::render(&task_node, &sections, info::PortKind::Direct),
-                started.elapsed(),
-            ));
+            let _ = sender.send((info, sentinel, started.elapsed()));
         });
-        let Ok(Ok((info, collect_time))) = tokio::time::timeout(COLLECT_TIMEOUT, receiver).await
+        let Ok(Ok((info, sentinel, collect_time))) =
+            tokio::time::timeout(COLLECT_TIMEOUT, receiver).await
         else {
             return Response::text(
                 Status::SERVICE_UNAVAILABLE,
                 "the node is busy or shutting down",
             );
         };
+        let sentinel = tokio::time::timeout(SENTINEL_TIMEOUT, sentinel).await;
         let started = Instant::now();
-        let text = slotward_metrics::node(&info, clock::unix_now().0 as f64 / 1000.0).render();
+        let mut text = slotward_metrics::node(&info, clock::unix_now().0 as f64 / 1000.0).render();
+        if let Ok(Ok(sentinel_text)) = sentinel {
+            // The two have no metric in common, so each family still appears once.
+            text.push_str(&sentinel_text);
+        }
         let text = Bytes::from(text);
         let now = Instant::now();
         let expires_at = now + (collect_time + (now - started)) * CACHE_TTL_FACTOR;

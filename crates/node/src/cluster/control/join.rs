@@ -27,7 +27,7 @@ use slotward_resp::{KnownError, known_error};
 use slotward_topology::SharedStateKind;
 use slotward_types::{Epoch, Millis, NodeId};
 use socket2::{Domain, Socket, Type};
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::agent::Input;
@@ -75,6 +75,8 @@ pub struct EmbeddedSentinelConfig {
 pub struct EmbeddedSentinel {
     /// Gives the sentinel a possible peer address, as `host:port`.
     pub add_peer_hint: Box<dyn Fn(&str) + Send>,
+    /// Requests the sentinel's metrics, as text. Drops the sender if it has none.
+    pub request_metrics: Box<dyn Fn(oneshot::Sender<String>) + Send>,
     /// Stops the sentinel.
     pub stop: Box<dyn FnOnce() + Send>,
 }
@@ -124,6 +126,17 @@ impl SentinelHost {
     /// Whether an embedded sentinel is running.
     pub(super) fn is_running(&self) -> bool {
         self.running.lock().is_some()
+    }
+
+    /// Requests the sentinel's metrics, in the Prometheus text format. The channel closes if there
+    /// are none.
+    pub fn request_metrics(&self) -> oneshot::Receiver<String> {
+        let (sender, receiver) = oneshot::channel();
+        // The lock is held while the sentinel starts, which a worker must not wait for.
+        if let Some(Some(sentinel)) = self.running.try_lock().as_deref() {
+            (sentinel.request_metrics)(sender);
+        }
+        receiver
     }
 
     /// Shuts the sentinel down gracefully.
