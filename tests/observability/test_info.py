@@ -282,3 +282,16 @@ def test_links_between_nodes_are_listed(shared_cluster):
     for other in others:
         eventually(lambda other=other: "messages_publish_received:1\r\n" in ask(other, "CLUSTER", "INFO").decode(),
                    "the message to be counted")
+
+
+def test_a_command_in_a_script_is_not_charged_for_the_lua_code_before_it(start_node):
+    node = start_node()
+    script = "for _ = 1, 100 do for _ = 1, 20000 do end redis.call('GET', KEYS[1]) end"
+
+    def share_of_get():
+        node.call("CONFIG", "RESETSTAT")
+        node.call("EVAL", script, 1, "key")
+        stats = node.info("commandstats")
+        return stats["cmdstat_get"]["usec"] / stats["cmdstat_eval"]["usec"]
+    # The worker may be preempted inside a GET.
+    assert min(share_of_get() for _ in range(5)) < 0.25

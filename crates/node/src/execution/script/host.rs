@@ -360,6 +360,8 @@ impl ScriptHost<'_, '_> {
         }
         let request = Request::new(self.context.node, id, argv);
         let admitted = self.context.admit(Origin::Script(self.session.as_caller()), &request)?;
+        // The command's duration must not include the Lua code that ran before it.
+        *self.context.last_tick = Ticks::now();
         // Check the time slice here too: a few Lua instructions can run slow commands.
         if self.session.is_slice_over(*self.context.last_tick, self.context.node) {
             return Err(if self.session.is_killed() {
