@@ -116,9 +116,9 @@ plants! {
     /// The target proposes the commit before its in-sync set holds the slots.
     MoveSkipsReplicaWait = 11,
     /// A deposed master keeps its staging records, and deletes their keys when promoted again.
-MoveStagesOutliveEpoch = 11,
-/// The target commits a copy that is not on its disk.
-MoveSkipsDiskWait = 11,
+    MoveStagesOutliveEpoch = 11,
+    /// The target commits a copy that is not on its disk.
+    MoveSkipsDiskWait = 11,
     /// The target accepts entries without checking which copy they belong to.
     MoveStreamUnchecked = 11,
     /// The owner of a slot is looked up before its lock is taken, and not again.

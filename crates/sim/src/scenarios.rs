@@ -17,7 +17,7 @@ use crate::world::{Plan, Proc, World};
 
 type ScenarioResult = Result<(), String>;
 
-/// A scenario, the planted bug that it detects, and its name in docs/internals/failover.md.
+/// A scenario, and the planted bug that it detects.
 pub struct Scenario {
     /// The scenario's name.
     pub name: &'static str,
