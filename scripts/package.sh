@@ -61,7 +61,10 @@ put 644 deploy/systemd/sysusers.conf /usr/lib/sysusers.d/slotward.conf
 put 644 deploy/package/slotward.conf /etc/slotward/slotward.conf
 put 644 deploy/package/sentinel.conf /etc/slotward/sentinel.conf
 put 644 deploy/package/logrotate /etc/logrotate.d/slotward
-for page in docs/*/* ./*.md; do put 644 "$page" "/usr/share/doc/slotward/${page#./}"; done
+for file in deploy/config/*.conf deploy/prometheus/rules.yml; do
+    put 644 "$file" "/usr/share/slotward/${file#deploy/}"
+done
+for page in docs/README.md docs/*/* ./*.md; do put 644 "$page" "/usr/share/doc/slotward/${page#./}"; done
 python3 scripts/components.py "$work"
 gzip -9n "$work/THIRD-PARTY-LICENSES"
 put 644 "$work/THIRD-PARTY-LICENSES.gz" /usr/share/doc/slotward/THIRD-PARTY-LICENSES.gz

@@ -92,6 +92,7 @@ def test_installing_starts_nothing_and_removing_keeps_data(packages, tmp_path):
         debian.run("systemd-analyze verify slotward.service slotward-sentinel.service")
         # 10 is worst; what systemd calls OK ends below 4.
         debian.run("systemd-analyze security --threshold=40 slotward.service slotward-sentinel.service")
+        debian.run("cd /usr/share/slotward && test -s config/database.conf && test -s prometheus/rules.yml")
         debian.run("zcat /usr/share/man/man1/slotward-cluster-form.1.gz | grep -q masters")
         assert "cluster" in debian.run(
             "source /usr/share/bash-completion/completions/slotward; COMP_WORDS=(slotward clu); COMP_CWORD=1; "

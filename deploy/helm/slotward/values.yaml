@@ -39,7 +39,7 @@ settings:
 #  maxmemory-policy: allkeys-lru
 
 # maxmemory as a percentage of the memory limit below, unless `settings` sets maxmemory. The rest is headroom for
-# buffers, full syncs and fragmentation.
+# buffers, full syncs and fragmentation. Use 60 to cover all of them at once; see docs/operate/production.md#sizing.
 maxmemoryPercent: 70
 resources:
   requests: {cpu: 100m, memory: 1Gi}
