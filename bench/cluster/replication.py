@@ -38,7 +38,7 @@ MODES = ("async", "insync")
 
 def kinds():
     """Name and command line of each kind of server."""
-    found = {"slotward": [harness.BINARY, "server"], "redis-8.2": peer.command("redis-8.2"),
+    found = {"slotward": [harness.BINARY, "server"], "redis": peer.command(harness.newest_redis()),
              "valkey-9.1": peer.command("valkey-9.1")}
     return {name: [*command, "--save", "", "--io-threads", "1"] for name, command in found.items()}
 

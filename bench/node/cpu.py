@@ -79,7 +79,7 @@ def servers(folder, before=None):
         "slotward, default workers": [binary, "server", "--save", ""],
         "slotward, epoll": [binary, "server", "--save", "", "--io-threads", "1", "--io-uring", "no"],
         **({"before": [before, "server", "--save", "", "--io-threads", "1"]} if before else {}),
-        "redis": [*peer.command("redis-8.2"), "--save", "", "--io-threads", "1"],
+        "redis": [*peer.command(harness.newest_redis()), "--save", "", "--io-threads", "1"],
         "valkey": [*peer.command("valkey-9.1"), "--save", "", "--io-threads", "1"],
     }
     found = {}

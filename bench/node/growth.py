@@ -260,7 +260,7 @@ def judge(name: str, ours: list[float], theirs: list[float]) -> list[str]:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--only", default="")
-    parser.add_argument("--peer", default="redis-8.2")
+    parser.add_argument("--peer", default=harness.newest_redis())
     parser.add_argument("--sizes", type=int, default=3)
     options = parser.parse_args()
     only = [name for name in options.only.split(",") if name]

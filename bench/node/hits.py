@@ -74,7 +74,7 @@ def main():
     chosen = options.parse_args()
     servers = {
         "slotward": [os.environ.get("BINARY", ROOT / "target/release/slotward"), "server", "--save", ""],
-        "redis": [*peer.command("redis-8.2"), "--save", ""],
+        "redis": [*peer.command(harness.newest_redis()), "--save", ""],
         "valkey": [*peer.command("valkey-9.1"), "--save", ""],
     }
     numbers = trace(chosen.keys, chosen.reads, chosen.skew)

@@ -123,7 +123,7 @@ CASES = [
 def servers():
     return {
         "slotward": [os.environ.get("BINARY", ROOT / "target/release/slotward"), "server", "--save", ""],
-        "redis": [*peer.command("redis-8.2"), "--save", ""],
+        "redis": [*peer.command(harness.newest_redis()), "--save", ""],
         "valkey": [*peer.command("valkey-9.1"), "--save", ""],
     }
 
