@@ -1,6 +1,6 @@
 """Writes what this version stores into an archive in tests/persistence/releases, for all later versions to open.
 
-    BINARY=target/release/slotward PYTHONPATH=tests .venv/bin/python -m persistence.released 0.4.0
+    BINARY=target/release/slotward PYTHONPATH=tests .venv/bin/python -m persistence.released 0.5.0
 """
 
 import os
@@ -9,7 +9,14 @@ import sys
 import tarfile
 import tempfile
 
-from persistence import released_active, released_cluster, released_encrypted, released_modules, released_regions
+from persistence import (
+    released_active,
+    released_cluster,
+    released_encrypted,
+    released_grown,
+    released_modules,
+    released_regions,
+)
 from support.certificates import Authority
 from support.harness import BINARY, run_binary
 
@@ -42,6 +49,7 @@ def main() -> None:
         released_active.write(stored / "active", authority)
         released_encrypted.write(stored / "encrypted", key_folder=pathlib.Path(temporary))
         released_modules.write(stored / "modules")
+        released_grown.write(stored / "grown")
         with tarfile.open(FOLDER / f"{version}.tar.gz", "w:gz") as archive:
             archive.add(stored, ".", filter=without_machine)
 

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from persistence import released_active, released_encrypted, released_modules, released_regions
+from persistence import released_active, released_encrypted, released_grown, released_modules, released_regions
 from persistence.released import FOLDER
 from persistence.released_cluster import NODE_PORTS, processes
 from persistence.released_regions import JOURNALS, append, start, status, tool, wait_following, wait_journals
@@ -31,7 +31,7 @@ def since(*first: int) -> pytest.MarkDecorator:
     return pytest.mark.parametrize("version", chosen)
 
 
-every_release, since_0_3, since_0_4 = since(0, 1), since(0, 3), since(0, 4)
+every_release, since_0_3, since_0_4, since_0_5 = since(0, 1), since(0, 3), since(0, 4), since(0, 5)
 
 
 @pytest.fixture
@@ -249,3 +249,24 @@ def test_values_of_a_module_load_only_with_the_module(stored: pathlib.Path, stor
     finally:
         node.kill()
     harness.assert_no_panic([node])
+
+
+@since_0_5
+def test_a_grown_cluster_keeps_its_vector_graphs_and_filters(stored: pathlib.Path) -> None:
+    group = released_grown.processes(stored / "grown")
+    try:
+        group.start()
+        assert_same(group.nodes[0].port, stored / "grown", "keys")
+        for node in group.nodes:
+            eventually(lambda: re.search(r"restored the vector graph.*unlinked_vectors=0", node.log), "the saved graph")
+    finally:
+        group.kill()
+    harness.assert_no_panic(group.nodes + group.sentinels)
+
+
+@since_0_5
+def test_a_backup_that_adds_a_shard_is_restored(stored: pathlib.Path, start_node: Callable) -> None:
+    node = start_node()
+    slotward("check", "backup", stored / "grown/backup")
+    slotward("restore", stored / "grown/backup", "--cluster", node.address)
+    assert_same(node.port, stored / "grown", "keys")
