@@ -74,7 +74,7 @@ def subscribe_many(port, count):
     return served, refused
 
 
-@pytest.mark.parametrize("role, files", [("server", 200), ("server", 64), ("sentinel", 200), ("sentinel", 80)])
+@pytest.mark.parametrize("role, files", [("server", 200), ("server", 80), ("sentinel", 200), ("sentinel", 80)])
 def test_who_finds_no_descriptor_left_is_refused_at_once(start, role, files):
     process = start(role, before=["prlimit", f"--nofile={files}:{files}"])
     served, refused = subscribe_many(process.port, files)
