@@ -286,7 +286,7 @@ def test_links_between_nodes_are_listed(shared_cluster):
 
 def test_a_command_in_a_script_is_not_charged_for_the_lua_code_before_it(start_node):
     node = start_node()
-    script = "for _ = 1, 100 do for _ = 1, 20000 do end redis.call('GET', KEYS[1]) end"
+    script = "for _ = 1, 200 do for _ = 1, 5000 do end redis.call('GET', KEYS[1]) end"
 
     def share_of_get():
         node.call("CONFIG", "RESETSTAT")
