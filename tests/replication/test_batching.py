@@ -50,3 +50,19 @@ def test_large_sends_resume_where_a_full_socket_has_stopped_them(pair):
     master.wait_replicated(1)
     assert replica.call("MGET", *values) == list(values.values())
     assert master.info("stats")["sync_full"] == 1 and master.info("stats")["sync_partial_ok"] == 0
+
+
+def test_a_replica_frees_the_buffers_of_a_backlog(pair):
+    master, replica = pair
+    master.call("CONFIG", "SET", "repl-throttle", "no")
+    replica.call("CONFIG", "SET", "repl-backlog-size", "16kb")
+    before = replica.info("memory")["used_memory"]
+    connection = resp.Connection(master.port)
+    replica.signal(signal.SIGSTOP)
+    for number in range(4000):
+        connection.call("SET", "key", f"{number:04}" * 500)
+    replica.signal(signal.SIGCONT)
+    master.wait_replicated(1)
+    eventually(lambda: replica.info("memory")["used_memory"] < before + (1 << 20), "the buffers to be freed")
+    master.call("APPEND", "key", "!")
+    eventually(lambda: replica.call("GET", "key") == "3999" * 500 + "!", "the next write")

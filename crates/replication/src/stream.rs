@@ -216,13 +216,24 @@ impl StreamParser {
         self.release_units();
         // Compact only once most of the buffer is consumed.
         if self.start == self.buffer.len() || self.start > self.buffer.len() / 2 {
-            self.buffer.drain(..self.start);
-            self.commands.iter_mut().for_each(|command| command.start -= self.start);
-            self.at -= self.start;
-            self.start = 0;
-            self.buffer.shrink_to(RETAINED_CAPACITY.max(2 * self.buffer.len()));
+            self.compact(RETAINED_CAPACITY);
         }
         self.buffer.extend_from_slice(bytes);
+    }
+
+    /// Frees the buffer's spare capacity. An incomplete unit is kept.
+    pub fn release_buffer(&mut self) {
+        self.release_units();
+        self.compact(0);
+    }
+
+    /// Discards the consumed bytes. No parsed unit may refer to them.
+    fn compact(&mut self, retained_capacity: usize) {
+        self.buffer.drain(..self.start);
+        self.commands.iter_mut().for_each(|command| command.start -= self.start);
+        self.at -= self.start;
+        self.start = 0;
+        self.buffer.shrink_to(retained_capacity.max(2 * self.buffer.len()));
     }
 
     fn release_units(&mut self) {
@@ -440,6 +451,9 @@ mod tests {
                     );
                     seen.push(text.join(","));
                 }
+            }
+            if number % 2 == 1 {
+                parser.release_buffer();
             }
         }
         assert_eq!(verbatim, bytes[..verbatim.len()]);

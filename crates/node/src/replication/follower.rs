@@ -242,6 +242,7 @@ impl Follower {
             pending_fsync_ack: None,
             last_ack: Cell::default(),
             progress_ticks: progress_ticks(),
+            backlog_at: None,
         };
         self.link().set_phase(LinkPhase::Up);
         *self.link().refusal.lock() = None;

@@ -36,6 +36,8 @@ use crate::replication::{INDEXING_OPTION, verify};
 pub(super) const READ_BYTES: usize = 256 << 10;
 /// Reading stops at this size, so that acknowledgements and lease pings are not delayed for long.
 const RECEIVED_BYTES_MAX: usize = 4 * READ_BYTES;
+/// Time after the last backlog at which the buffers that it has enlarged are freed.
+const BUFFER_RELEASE_DELAY: Duration = Duration::from_millis(100);
 /// Number of units that are parsed at a time.
 const UNITS_PER_PARSE: usize = 64;
 /// Time limit for draining received data before closing the link.
@@ -59,6 +61,8 @@ pub(super) struct Streaming<'f> {
     pub(super) pending_fsync_ack: Option<ReplOffset>,
     pub(super) last_ack: Cell<LastAck>,
     pub(super) progress_ticks: Interval,
+    /// When a backlog last enlarged the buffers, unless they have been freed since.
+    pub(super) backlog_at: Option<Instant>,
 }
 
 /// The timer for [`Streaming::progress_ticks`].
@@ -88,6 +92,7 @@ impl Streaming<'_> {
         let mut has_logged_overflow = false;
         self.apply_received().await?;
         loop {
+            self.release_buffers_after_backlog();
             let link = self.follower.link();
             let is_overflowing = self.follower.node.is_overflowing();
             if is_overflowing && !std::mem::replace(&mut has_logged_overflow, true) {
@@ -131,6 +136,16 @@ impl Streaming<'_> {
                     }
                 }
             }
+        }
+    }
+
+    /// Frees the megabytes that a backlog has left in the buffers. They count towards `maxmemory`,
+    /// so with a tier they would displace hot values for good.
+    fn release_buffers_after_backlog(&mut self) {
+        if self.backlog_at.take_if(|at| at.elapsed() >= BUFFER_RELEASE_DELAY).is_some() {
+            self.wire.received.shrink_to_fit();
+            self.parser.release_buffer();
+            self.batches.release_buffers();
         }
     }
 
@@ -200,6 +215,9 @@ impl Streaming<'_> {
             }
         }
         self.batches.is_behind = received.len() >= READ_BYTES;
+        if self.batches.is_behind {
+            self.backlog_at = Some(Instant::now());
+        }
         // Reuse the buffer.
         self.wire.received = received;
         self.wire.received.clear();

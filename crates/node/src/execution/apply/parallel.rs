@@ -212,6 +212,13 @@ impl BatchApplier {
         self.join(on_applied).await
     }
 
+    /// Frees the buffers that are kept between batches. Call it after [`BatchApplier::finish`].
+    pub(crate) fn release_buffers(&mut self) {
+        debug_assert!(self.filling.bytes().is_empty(), "no unit is queued");
+        self.filling = UnitBatch::default();
+        self.spare = UnitBatch::default();
+    }
+
     /// Helps to apply the running batch until it is complete.
     async fn join(&mut self, on_applied: &mut impl OnApplied) -> Result<(), Failure> {
         let Some((shared, _long_guard)) = self.running.take() else { return Ok(()) };
