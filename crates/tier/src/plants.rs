@@ -1,7 +1,7 @@
 //! Planted bugs, which show that the tests detect a broken rule. Outside tests, [`planted`] is a
 //! constant.
 
-/// A planted bug. Each disables one of the tier's safety rules.
+/// A planted bug. Each disables one rule of docs/internals/tiering.md.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Plant {
     /// A failed write drops its buffer.

@@ -3,6 +3,7 @@
 mod compactor;
 mod estimate;
 mod offloader;
+mod purge;
 mod spooler;
 mod status;
 
