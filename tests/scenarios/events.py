@@ -186,9 +186,13 @@ def full_sync(run):
     key, value = run.key_on(master, "scratch"), os.urandom(100_000)
     with _stopped(replica), contextlib.closing(scratch):
         client.ask(master.port, "CLIENT", "KILL", "TYPE", "replica")
+        missed_from = int(client.info(master.port, "replication")["master_repl_offset"])
         for _ in range(2 * int(before["repl_backlog_size"]) // len(value) + 20):
             scratch.call("SET", key, value)
         scratch.call("DEL", key)
+        # The backlog also keeps what an AOF or a region's log has yet to write.
+        wait(lambda: int(client.info(master.port, "replication")["repl_backlog_first_byte_offset"]) > missed_from + 1,
+             "the backlog to drop the missed writes")
     wait(lambda: int(client.info(master.port, "stats")["sync_full"]) > int(before["sync_full"]), "a full sync")
 
 
