@@ -213,7 +213,7 @@ test-image:
 
 test-packages: test-tools
 	@scripts/install.sh package test-package
-	flags=$$(scripts/old-libc.sh) && cargo rustc --release --locked -p slotward --bin slotward -- $$flags
+	flags=$$(scripts/old-libc.sh) && LINK_FLAGS="$$flags" cargo rustc --release --locked -p slotward --bin slotward -- $$flags
 	$(PYTEST) tests/long/packages_debian.py $(if $(T),-k $(T))
 
 # libFuzzer's coverage and the address sanitizer need unstable flags; RUSTC_BOOTSTRAP enables them.

@@ -119,6 +119,9 @@ deb() {
         install -m 755 "deploy/package/${script%:*}.sh" "$tree/DEBIAN/${script#*:}"
     done
     (cd "$tree" && find etc -type f | sed 's|^|/|' | LC_ALL=C sort) >"$tree/DEBIAN/conffiles"
+    printf '%s\n' "# The crate unsafe-libyaml is a Rust port of libyaml, with the same messages." \
+        "slotward: embedded-library libyaml [usr/bin/slotward]" >"$work/overrides"
+    put 644 "$work/overrides" /usr/share/lintian/overrides/slotward
     touch "$work/shlibdeps/debian/control"
     needs=$(cd "$work/shlibdeps" && dpkg-shlibdeps -O "$tree/usr/bin/slotward" | sed 's/^shlibs:Depends=//')
     control slotward "Depends: $needs, procps, systemd | systemd-standalone-sysusers

@@ -10,10 +10,13 @@ use std::process::Command;
 /// Environment variable that supplies the commit when there is no git history, as in image and
 /// package builds.
 const COMMIT_ENV_VAR: &str = "BUILD_COMMIT";
+/// Environment variable that repeats the flags of `cargo rustc`, which a build script cannot see.
+const LINK_FLAGS_ENV_VAR: &str = "LINK_FLAGS";
 
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");
     println!("cargo::rerun-if-env-changed={COMMIT_ENV_VAR}");
+    println!("cargo::rerun-if-env-changed={LINK_FLAGS_ENV_VAR}");
     let version = env::var("CARGO_PKG_VERSION").unwrap_or_default();
     let from_env = env::var(COMMIT_ENV_VAR).ok().filter(|commit| !commit.is_empty());
     let is_optimised = env::var("PROFILE").is_ok_and(|profile| profile == "release");
@@ -32,8 +35,9 @@ fn main() {
 fn supports_packed_relocations() -> bool {
     let is = |name, value| env::var(name).is_ok_and(|actual| actual == value);
     let is_native = ["HOST", "TARGET"].iter().all(|name| is(name, "x86_64-unknown-linux-gnu"));
-    let has_sysroot =
-        env::var("CARGO_ENCODED_RUSTFLAGS").is_ok_and(|flags| flags.contains("--sysroot"));
+    let has_sysroot = ["CARGO_ENCODED_RUSTFLAGS", LINK_FLAGS_ENV_VAR]
+        .iter()
+        .any(|name| env::var(name).is_ok_and(|flags| flags.contains("--sysroot")));
     is_native && !has_sysroot && glibc_version() >= Some((2, 36))
 }
 
