@@ -145,8 +145,10 @@ def amplification(run, reference):
         for destination, size in written.items():
             if size > guarantees.multiple(destination) * expected + BYTES_MARGIN:
                 yield f"{destination}: {size / expected:.0f} times the reference's {int(expected) >> 10} KiB"
-        from_disk = _share_read_from_disk(start, end)
-        if run.scenario.evicts and reference.hit_rates and from_disk > 2 * reference.miss_share + DISK_READ_MARGIN:
+    if "end" in run.readings and run.scenario.evicts and reference.hit_rates:
+        # Filling has offloaded all records, so in the earlier phases their first reads must go to the disk.
+        from_disk = _share_read_from_disk(run.readings["after the event"], run.readings["end"])
+        if from_disk > 2 * reference.miss_share + DISK_READ_MARGIN:
             yield f"{from_disk:.0%} of the reads go to the disk; the reference misses {reference.miss_share:.0%}"
 
 
