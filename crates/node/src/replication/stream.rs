@@ -140,7 +140,7 @@ impl Streaming<'_> {
     }
 
     /// Frees the megabytes that a backlog has left in the buffers. They count towards `maxmemory`,
-    /// so with a tier they would displace hot values for good.
+    /// and would take that room from the data for as long as the link lasts.
     fn release_buffers_after_backlog(&mut self) {
         if self.backlog_at.take_if(|at| at.elapsed() >= BUFFER_RELEASE_DELAY).is_some() {
             self.wire.received.shrink_to_fit();
