@@ -132,11 +132,10 @@ def _share_read_from_disk(start, end):
 
 def amplification(run, reference):
     log = "Replicas and the AOF" + ", in active regions" * ("active" in run.deployment.features)
+    # Values from the set-up may leave memory for the first time. In a full server, the warm-up has displaced as
+    # many as the application has.
+    unwritten = max(0, run.deployment.maxmemory - run.shape.budget_bytes * run.scenario.full)
     for start, end in _measured_periods(run):
-        # Values from the set-up may leave memory for the first time, unless filling has displaced them all.
-        # So may those that a node has loaded from a copy since.
-        is_displaced = run.scenario.full and start is run.readings["start"]
-        unwritten = 0 if is_displaced else run.deployment.maxmemory
         expected = (reference.log_ratio * (end.request_bytes - start.request_bytes)
                     + end.other_request_bytes - start.other_request_bytes)
         written = {log: max(end.since(start, "master_repl_offset"), default=0),
