@@ -6,7 +6,7 @@ import pytest
 
 from support import tier
 from support.command_table import Client
-from support.harness import eventually
+from support.harness import HOST, eventually
 from support.resp import Error, Status
 from support.tier import MIB, tier_info, tiered, value
 
@@ -39,6 +39,27 @@ def test_hot_values_stay_in_memory_once_keys_fill_it(start_node, policy):
         serve()
     assert sum(serve() for _ in range(40)) < 200
     assert tier_info(node)["keys"] > 4000
+
+
+@pytest.mark.parametrize("wrapping", [([], []), ([["MULTI"]], [["EXEC"]])], ids=["plain", "transactions"])
+def test_a_replica_keeps_the_values_that_its_master_keeps_changing(start_node, wrapping):
+    master = start_node("--repl-diskless-sync-delay", 0)
+    replica = start_node(*tiered(16, "--replicaof", HOST, master.port))
+    eventually(lambda: replica.info("replication")["master_link_status"] == "up", "the sync")
+    client, hot, names = Client(master), [f"hot:{n}" for n in range(200)], iter(range(1_000_000))
+    client.pipeline([["SET", key, value(1)] for key in hot])
+
+    def serve():
+        """Changes each hot value, and writes 2 MB that nobody uses. Returns the replica's reads so far."""
+        begin, end = wrapping
+        client.pipeline([*begin, *(["SETRANGE", key, 0, "x"] for key in hot), *end])
+        client.pipeline([["SET", next(names), value(2)] for _ in range(500)])
+        assert client.call("WAIT", 1, 0) == 1
+        return tier_info(replica)["reads"]
+
+    reads = [serve() for _ in range(30)]
+    assert tier_info(replica)["keys"] > 10_000
+    assert reads[-1] - reads[-16] < len(hot)
 
 
 def test_old_offloaded_keys_are_evicted_before_busy_small_ones(start_node):

@@ -574,6 +574,11 @@ impl<'w> Applier<'w> {
             self.scratch.reply.truncate(0);
             return false;
         }
+        // Otherwise new values that nobody uses would displace those that the master keeps changing.
+        if node.tier().is_some() && matches!(info.exec, Exec::Data(_)) {
+            let command = (id, db, argv);
+            tier::record_uses(node, &self.live, command, first_key.as_ref(), self.now, locked);
+        }
         let has_failed = outcome.is_err();
         if let Err(error) = outcome {
             node.stats.shared.master_command_errors.fetch_add(1, Ordering::Relaxed);

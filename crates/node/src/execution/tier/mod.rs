@@ -14,6 +14,7 @@ mod waits;
 
 pub(crate) use lookup::hold;
 pub use lookup::{lock_briefly, view};
+pub(crate) use placement::record_uses;
 pub(crate) use spill::Spill;
 pub(crate) use streams::{Prepared, StreamCommand, prepare_to_apply};
 pub use waits::Loads;

@@ -6,14 +6,51 @@ use slotward_commands::{Flags, KeyShape};
 use slotward_keyspace::{DbIndex, Key, Locked};
 use slotward_node_base::services::tier::{PinnedKey, Tier};
 use slotward_tier::{AppendError, HEAT_MAX};
+use slotward_types::UnixMillis;
 
-use super::lookup;
+use super::{StreamCommand, lookup};
 use crate::execution::context::ExecutionContext;
 use crate::execution::pipeline::Request;
+use crate::node::Node;
+use crate::node::live::LiveSettings;
 
 /// A writer offloads a value of at most this multiple of its request. Each small change of a large
 /// value would otherwise write all of it.
 const VALUE_PER_REQUEST_MAX: usize = 4;
+
+/// Counts the uses of values by a command that has just run. `first_key` saves hashing it again.
+#[inline(never)]
+pub(crate) fn record_uses(
+    node: &Node,
+    live: &LiveSettings,
+    (id, db, argv): StreamCommand<'_>,
+    first_key: Option<&Key<'_>>,
+    now: UnixMillis,
+    locked: &mut Locked<'static>,
+) {
+    let Some(heat) = node.tier().and_then(|tier| tier.heat.get()) else { return };
+    let registry = node.commands.registry();
+    let info = node.commands.info(id);
+    if !info.flags.contains(Flags::DENYOOM) && !registry.command(id).needs_values(argv) {
+        return;
+    }
+    let view = lookup::view(node, live, locked, db, now);
+    // Small values never move, and would only blur the counts of the others.
+    let record = |key: &Key<'_>| {
+        if view.holds(key.slot) && view.stored_bytes(key) as u64 >= live.settings.tier_value_min {
+            heat.record(key.hash);
+        }
+    };
+    if let (Some(key), KeyShape::One(_)) = (first_key, info.shape) {
+        return record(key);
+    }
+    let mut indexes = Vec::new();
+    // The handler has reported invalid key arguments.
+    let _ = registry.key_indexes(id, argv, &mut indexes);
+    for name in indexes.into_iter().filter_map(|index| argv.get(index)) {
+        record(&view.key(name));
+    }
+}
 
 impl ExecutionContext<'_> {
     /// Keeps the values of these keys in memory for a blocked command. Another client's write will
@@ -42,34 +79,10 @@ impl ExecutionContext<'_> {
         if let Some(tier) = self.node.tier()
             && !self.effects.needs_more_slots()
         {
-            self.record_uses(tier, request, locked);
+            let command = (request.id, self.conn.db, request.argv);
+            let (live, now) = (&self.admission.live, self.admission.now);
+            record_uses(self.node, live, command, request.key.as_ref(), now, locked);
             self.offload_after(tier, request, locked);
-        }
-    }
-
-    #[inline(never)]
-    fn record_uses(&self, tier: &Tier, request: &Request<'_>, locked: &mut Locked<'static>) {
-        let Some(heat) = tier.heat.get() else { return };
-        let registry = self.node.commands.registry();
-        if !request.flags.contains(Flags::DENYOOM)
-            && !registry.command(request.id).needs_values(request.argv)
-        {
-            return;
-        }
-        let live = &self.admission.live;
-        let view = lookup::view(self.node, live, locked, self.conn.db, self.admission.now);
-        // Small values never move, and would only blur the counts of the others.
-        let record = |key: &Key<'_>| {
-            if view.holds(key.slot) && view.stored_bytes(key) as u64 >= live.settings.tier_value_min
-            {
-                heat.record(key.hash);
-            }
-        };
-        match (&request.key, request.info.shape) {
-            (Some(key), KeyShape::One(_)) => record(key),
-            _ => {
-                self.keys_of(request.id, request.argv).iter().for_each(|key| record(&view.key(key)))
-            }
         }
     }
 
