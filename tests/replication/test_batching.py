@@ -5,6 +5,7 @@ import signal
 import pytest
 
 from support import resp
+from support.command_table import Client
 from support.harness import HOST, eventually
 
 WRITES = 2000
@@ -66,3 +67,19 @@ def test_a_replica_frees_the_buffers_of_a_backlog(pair):
     eventually(lambda: replica.info("memory")["used_memory"] < before + (1 << 20), "the buffers to be freed")
     master.call("APPEND", "key", "!")
     eventually(lambda: replica.call("GET", "key") == "3999" * 500 + "!", "the next write")
+
+
+LARGE_WRITES = {
+    "transaction": [["MULTI"], *[["INCR", "key"]] * 200_000, ["EXEC"]],
+    "arguments": [["SADD", "key", *["a"] * 600_000]],
+}
+
+
+@pytest.mark.parametrize("kind", LARGE_WRITES)
+def test_a_replica_frees_the_buffers_of_a_large_write(pair, kind):
+    master, replica = pair
+    replica.call("CONFIG", "SET", "repl-backlog-size", "16kb")
+    before = replica.info("memory")["used_memory"]
+    Client(master).pipeline(LARGE_WRITES[kind])
+    eventually(lambda: replica.call("EXISTS", "key"), "the write")
+    eventually(lambda: replica.info("memory")["used_memory"] < before + (1 << 20), "the buffers to be freed")

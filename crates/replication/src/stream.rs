@@ -212,28 +212,39 @@ impl StreamParser {
 
     /// Buffers received bytes.
     pub fn feed(&mut self, bytes: &[u8]) {
-        const RETAINED_CAPACITY: usize = 2 << 20;
+        const RETAINED_BYTES: usize = 2 << 20;
         self.release_units();
         // Compact only once most of the buffer is consumed.
         if self.start == self.buffer.len() || self.start > self.buffer.len() / 2 {
-            self.compact(RETAINED_CAPACITY);
+            self.compact(RETAINED_BYTES);
         }
         self.buffer.extend_from_slice(bytes);
     }
 
-    /// Frees the buffer's spare capacity. An incomplete unit is kept.
-    pub fn release_buffer(&mut self) {
+    /// The number of bytes that were fed, and are in no returned unit.
+    pub fn pending_bytes(&self) -> usize {
+        self.buffer.len() - self.start
+    }
+
+    /// Frees all spare capacity. An incomplete unit is kept.
+    pub fn release_buffers(&mut self) {
         self.release_units();
         self.compact(0);
     }
 
     /// Discards the consumed bytes. No parsed unit may refer to them.
-    fn compact(&mut self, retained_capacity: usize) {
+    fn compact(&mut self, retained_bytes: usize) {
+        fn shrink<T>(items: &mut Vec<T>, retained_bytes: usize) {
+            items.shrink_to((retained_bytes / size_of::<T>()).max(2 * items.len()));
+        }
         self.buffer.drain(..self.start);
         self.commands.iter_mut().for_each(|command| command.start -= self.start);
         self.at -= self.start;
         self.start = 0;
-        self.buffer.shrink_to(retained_capacity.max(2 * self.buffer.len()));
+        shrink(&mut self.buffer, retained_bytes);
+        shrink(&mut self.spans, retained_bytes);
+        shrink(&mut self.commands, retained_bytes);
+        shrink(&mut self.parsed, retained_bytes);
     }
 
     fn release_units(&mut self) {
@@ -453,7 +464,7 @@ mod tests {
                 }
             }
             if number % 2 == 1 {
-                parser.release_buffer();
+                parser.release_buffers();
             }
         }
         assert_eq!(verbatim, bytes[..verbatim.len()]);

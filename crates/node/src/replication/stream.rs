@@ -36,7 +36,7 @@ use crate::replication::{INDEXING_OPTION, verify};
 pub(super) const READ_BYTES: usize = 256 << 10;
 /// Reading stops at this size, so that acknowledgements and lease pings are not delayed for long.
 const RECEIVED_BYTES_MAX: usize = 4 * READ_BYTES;
-/// Time after the last backlog at which the buffers that it has enlarged are freed.
+/// Minimum time for which buffers stay enlarged after a backlog or a large write.
 const BUFFER_RELEASE_DELAY: Duration = Duration::from_millis(100);
 /// Number of units that are parsed at a time.
 const UNITS_PER_PARSE: usize = 64;
@@ -61,7 +61,7 @@ pub(super) struct Streaming<'f> {
     pub(super) pending_fsync_ack: Option<ReplOffset>,
     pub(super) last_ack: Cell<LastAck>,
     pub(super) progress_ticks: Interval,
-    /// When a backlog last enlarged the buffers, unless they have been freed since.
+    /// When a backlog or a large write last enlarged the buffers, unless they have been freed since.
     pub(super) backlog_at: Option<Instant>,
 }
 
@@ -144,7 +144,7 @@ impl Streaming<'_> {
     fn release_buffers_after_backlog(&mut self) {
         if self.backlog_at.take_if(|at| at.elapsed() >= BUFFER_RELEASE_DELAY).is_some() {
             self.wire.received.shrink_to_fit();
-            self.parser.release_buffer();
+            self.parser.release_buffers();
             self.batches.release_buffers();
         }
     }
@@ -215,7 +215,8 @@ impl Streaming<'_> {
             }
         }
         self.batches.is_behind = received.len() >= READ_BYTES;
-        if self.batches.is_behind {
+        // A large write may arrive in small parts.
+        if self.batches.is_behind || self.parser.pending_bytes() >= READ_BYTES {
             self.backlog_at = Some(Instant::now());
         }
         // Reuse the buffer.
