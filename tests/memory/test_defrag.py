@@ -4,7 +4,7 @@ import pytest
 
 from cluster.test_reshard import other_master
 from cluster.test_slot_moves import migrations, move
-from memory.usage import DEFRAG, MIB, run_all, status_bytes, used
+from memory.usage import DEFRAG, MIB, peak_bytes, run_all, status_bytes, used
 from support import harness, small, values
 from support.command_table import Client
 from support.harness import eventually
@@ -71,6 +71,24 @@ def test_maxmemory_bounds_resident_memory_without_activedefrag(start_node):
     # The limit is about 10 MiB. Without defragmentation, the pages of all 40,000 values stay resident.
     eventually(lambda: status_bytes(node) - empty < limit + 12 * MIB, "resident memory to follow the limit")
     assert node.call("DBSIZE") == 5000
+
+
+def test_maxmemory_bounds_resident_memory_while_the_aof_is_replayed(start_node):
+    node = start_node("--save", "", "--appendonly", "yes", "--auto-aof-rewrite-percentage", 0,
+                      "--enable-debug-command", "yes")
+    # The few values that remain of each size keep all of its pages resident.
+    for size in (700, 1100, 1400, 2300, 2800):
+        keys = [f"{size}:{n}" for n in range(30 * MIB // size)]
+        run_all(node, (("SET", key, "x" * size) for key in keys))
+        run_all(node, (("DEL", key) for n, key in enumerate(keys) if n % 8))
+    assert node.call("WAITAOF", 1, 0, 0) == [1, 0]
+    digest = node.call("DEBUG", "DIGEST")
+    node.kill()
+    node.command += ["--maxmemory", "56mb"]
+    node.start()
+    eventually(lambda: not node.info("persistence")["loading"], "loading")
+    assert peak_bytes(node) < 1.25 * 56 * MIB + 32 * MIB
+    assert node.call("DEBUG", "DIGEST") == digest
 
 
 def defragment_again(nodes):

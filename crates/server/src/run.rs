@@ -75,6 +75,8 @@ pub fn run(
         .with_context(|| format!("cannot write the pidfile {}", settings.pidfile))?;
     let threads = start_workers(&node, workers)?;
     search::start(node.search.clone(), node.barrier.participant())?;
+    // Replaying the AOF fragments memory as its writes once did.
+    defrag::start(&node)?;
     // Start the HTTP server before loading, so that health checks can report progress.
     http::start(&node)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -89,7 +91,6 @@ pub fn run(
     node.persistence.loading.end();
     start_tasks(&node, &settings, secrets);
     crate::watchdog::start(&node, &threads)?;
-    defrag::start(&node)?;
     let port = settings.port;
     listen::serve(&node, listeners)?;
     tracing::info!("Ready to accept connections tcp (port {port}, {workers} workers)");

@@ -96,6 +96,14 @@ impl ExecutionContext<'_> {
     }
 }
 
+/// Delays a writer that has no connection, such as the AOF's replay.
+pub(crate) async fn wait_for_defrag(node: &Node) {
+    let started_at = Instant::now();
+    while node.housekeeping.defrag.throttles_writers() && started_at.elapsed() < DEFRAG_WAIT_MAX {
+        tokio::time::sleep(RETRY_DELAY).await;
+    }
+}
+
 /// Evicts, or waits for background threads, until the connection may write again.
 pub async fn wait(worker: &Worker, conn: &mut Conn) {
     let node = &worker.node;

@@ -3,7 +3,6 @@
 mod compactor;
 mod estimate;
 mod offloader;
-mod purge;
 mod spooler;
 mod status;
 

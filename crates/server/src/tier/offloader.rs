@@ -12,14 +12,13 @@ use slotward_node::node::Node;
 use slotward_node::node::live::LiveSettings;
 use slotward_node::node::tier::{OFFLOAD_PERCENT, percent_of};
 use slotward_node_base::platform::barrier::Participant;
+use slotward_node_base::platform::clock;
 use slotward_node_base::platform::threads::{Yielder, pin_to_cpus};
-use slotward_node_base::platform::{clock, memory};
 use slotward_node_base::services::tier::Tier;
 use slotward_tier::{AppendError, Heat, Prefetch};
 use smallvec::SmallVec;
 
 use super::estimate::{Estimate, LARGE_VALUE_BYTES, Lap, Totals};
-use super::purge::Purger;
 use super::status::StatusMonitor;
 
 const KEYS_PER_SAMPLE: usize = 128;
@@ -61,7 +60,6 @@ struct Offloader<'n> {
     lap_time: Duration,
     estimate: Estimate,
     status: StatusMonitor<'n>,
-    purger: Purger,
     /// The score up to which the last victims were chosen, and their time.
     last_victims: Option<(u64, Instant)>,
     /// The values offloaded so far, and their sum with the reads when heat was last halved.
@@ -82,7 +80,6 @@ pub(super) fn run(node: &Node) {
         lap_time: Duration::ZERO,
         estimate: Estimate::default(),
         status: StatusMonitor::new(node, tier),
-        purger: Purger::new(Instant::now()),
         last_victims: None,
         offloads: 0,
         moves_at_halving: 0,
@@ -92,9 +89,6 @@ pub(super) fn run(node: &Node) {
         let live = node.live.load_full();
         let pause = offloader.step(&live);
         offloader.update_heat(&live);
-        if offloader.purger.take_is_due(live.maxmemory, Instant::now()) {
-            memory::purge();
-        }
         offloader.status.publish(&live, &offloader.estimate, offloader.offloads);
         match pause {
             Some(pause) => _ = tier.wakeup.wait(Some(pause)),
@@ -216,7 +210,6 @@ impl Offloader<'_> {
             match self.offload_key(live, &candidate) {
                 Ok(bytes) => {
                     self.lap.freed_bytes += bytes as u64;
-                    self.purger.on_freed(bytes as u64);
                     self.offloads += u64::from(bytes > 0);
                     victims_left -= 1;
                 }

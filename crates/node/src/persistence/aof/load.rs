@@ -30,6 +30,7 @@ use tokio::sync::oneshot;
 use super::position::{PositionTracker, parse_epoch};
 use super::{directory, names, open_journal, os_error_text, outdated, rewrite};
 use crate::execution::apply::{Applier, ApplyError, BatchApplier, Failure, UnitBatch};
+use crate::execution::backpressure;
 use crate::execution::script::{self, Functions};
 use crate::execution::worker::Worker;
 use crate::node::Node;
@@ -532,6 +533,7 @@ async fn replay(
         let bytes_read = bytes_before + file.parser().offset().0;
         current_load.progress.bytes.store(bytes_read, Ordering::Relaxed);
         tokio::task::yield_now().await;
+        backpressure::wait_for_defrag(&worker.node).await;
     }
     if let Some((at, range)) = file.damage() {
         return Err(corruption(name, file_bytes, at, &range));
