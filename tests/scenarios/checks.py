@@ -123,18 +123,10 @@ def _measured_periods(run):
     return [(run.readings[first], run.readings[last]) for first, last in periods if last in run.readings]
 
 
-def _share_read_from_disk(start, end):
-    """Only nodes that serve reads count. A replica loads values for its master's writes."""
-    nodes = zip(*(end.since(start, field) for field in ("keyspace_hits", "keyspace_misses", "tier_reads")), strict=True)
-    serving = [(hits + misses, from_disk) for hits, misses, from_disk in nodes if hits + misses]
-    return sum(from_disk for _, from_disk in serving) / max(sum(reads for reads, _ in serving), 1)
-
-
 def amplification(run, reference):
     log = "Replicas and the AOF" + ", in active regions" * ("active" in run.deployment.features)
-    # Values from the set-up may leave memory for the first time. In a full server, the warm-up has displaced as
-    # many as the application has.
-    unwritten = max(0, run.deployment.maxmemory - run.shape.budget_bytes * run.scenario.full)
+    # Values from the set-up may leave memory for the first time, unless filling has displaced them all.
+    unwritten = 0 if run.scenario.full else run.deployment.maxmemory
     for start, end in _measured_periods(run):
         expected = (reference.log_ratio * (end.request_bytes - start.request_bytes)
                     + end.other_request_bytes - start.other_request_bytes)
@@ -144,10 +136,9 @@ def amplification(run, reference):
         for destination, size in written.items():
             if size > guarantees.multiple(destination) * expected + BYTES_MARGIN:
                 yield f"{destination}: {size / expected:.0f} times the reference's {int(expected) >> 10} KiB"
-    if "end" in run.readings and run.scenario.evicts and reference.hit_rates:
-        # Filling has offloaded all records, so in the earlier phases their first reads must go to the disk.
-        from_disk = _share_read_from_disk(run.readings["after the event"], run.readings["end"])
-        if from_disk > 2 * reference.miss_share + DISK_READ_MARGIN:
+        reads = sum(end.since(start, "keyspace_hits") + end.since(start, "keyspace_misses"))
+        from_disk = sum(end.since(start, "tier_reads")) / max(reads, 1)
+        if run.scenario.evicts and reference.hit_rates and from_disk > 2 * reference.miss_share + DISK_READ_MARGIN:
             yield f"{from_disk:.0%} of the reads go to the disk; the reference misses {reference.miss_share:.0%}"
 
 

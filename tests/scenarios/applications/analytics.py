@@ -10,6 +10,7 @@ PAGES_PER_PERIOD = 100
 FEED_BYTES = 200_000
 ENTRY_BYTES = 200
 SEGMENT_SIZE = 4000
+WARM_UP_ROUNDS = 4
 # Five times the standard error of a HyperLogLog.
 ESTIMATE_MARGIN = 0.04
 
@@ -32,8 +33,8 @@ class Analytics(Application):
             client.call("RPUSH", self._feed(feed), *map(self._entry, range(-FEED_BYTES // ENTRY_BYTES, 0)))
 
     def warm_up(self, client):
-        """Brings each feed into memory once. A tier then writes the values that filling has left there."""
-        for feed in range(self.feed_count):
+        """Makes each feed hotter than the values that filling has left in memory. A tier then writes those."""
+        for _, feed in itertools.product(range(WARM_UP_ROUNDS), range(self.feed_count)):
             client.call("LSET", self._feed(feed), 0, self._entry(-FEED_BYTES // ENTRY_BYTES))
 
     def _feed(self, feed):

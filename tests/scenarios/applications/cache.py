@@ -9,6 +9,7 @@ from .base import Application, as_dict, batches
 MAX_RECORDS = 6000
 POPULAR = 200
 READS_PER_STEP = 100
+WARM_UP_READS_PER_RECORD = 5
 # Every other record counts its hits, so it is written as well as read.
 COUNT_HIT = """if redis.call('EXISTS', KEYS[1]) == 1 then redis.call('HINCRBY', KEYS[1], 'hits', 1) end
                return redis.call('HGETALL', KEYS[1])"""
@@ -34,10 +35,16 @@ class Cache(Application):
             self._fill(client, numbers)
 
     def warm_up(self, client):
-        """Uses each record, so that the run does not start with all of them about to be evicted."""
+        """Uses each record, so that the run does not start with all of them about to be evicted, or on a disk."""
         for numbers in batches(reversed(range(self.size))):
             sizes = client.pipeline([("HLEN", self._key(number)) for number in numbers])
             self._fill(client, [number for number, size in zip(numbers, sizes, strict=True) if not size])
+        # One read does not bring a value back from a tier.
+        for numbers in batches(self._choose(WARM_UP_READS_PER_RECORD * self.size)):
+            client.pipeline([self._read_command(number) for number in numbers])
+
+    def _choose(self, count):
+        return self.random.choices(range(self.size), cum_weights=self.weights, k=count)
 
     def _key(self, number):
         return self.shape.key(f"record:{number}")
@@ -49,10 +56,12 @@ class Cache(Application):
             return [write, ("PEXPIRE", self._key(number), ttl)] if ttl else [write]
         client.transactions([store(number) for number in numbers])
 
+    def _read_command(self, number):
+        return ("EVAL", COUNT_HIT, 1, self._key(number)) if number % 2 else ("HGETALL", self._key(number))
+
     def _read(self, client, numbers, kind):
         """Returns the numbers of the missing records."""
-        replies = client.pipeline([("EVAL", COUNT_HIT, 1, self._key(number)) if number % 2
-                                   else ("HGETALL", self._key(number)) for number in numbers])
+        replies = client.pipeline([self._read_command(number) for number in numbers])
         missing = []
         for number, reply in zip(numbers, replies, strict=True):
             if not self._is_whole(number, reply, "the live data"):
@@ -72,8 +81,7 @@ class Cache(Application):
         return self.expect(is_whole and b"hits" in record, f"a record in {where} has only the fields {sorted(record)}")
 
     def step(self, client):
-        numbers = self.random.choices(range(self.size), cum_weights=self.weights, k=READS_PER_STEP)
-        self._fill(client, set(self._read(client, numbers, "all records")))
+        self._fill(client, set(self._read(client, self._choose(READS_PER_STEP), "all records")))
         self.new_records.append(next(self.new_numbers))
         self._fill(client, [self.new_records[-1]])
         if len(self.new_records) > REVISIT_STEPS:
