@@ -205,7 +205,7 @@ impl Rotation<'_> {
             true => format!("'{}' needs the password from now on.", self.name),
             false => format!(
                 "'{}' may log in with the old password and the new one. When all clients have the \
-                 new one, revoke the others: slotward cluster password {0} --end-old",
+                 new one, revoke the others by repeating this command with --end-old.",
                 self.name
             ),
         });
@@ -363,7 +363,7 @@ impl Rotation<'_> {
             self.progress.note(&match client.call(&command) {
                 Ok(_) => format!("{node} has rewritten {file}"),
                 Err(error) => {
-                    format!("Warning: the files of {node} still have the old password: {error}")
+                    format!("Warning: the files of {node} may still have the old password: {error}")
                 }
             });
         }
