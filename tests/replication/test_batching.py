@@ -76,10 +76,12 @@ LARGE_WRITES = {
 
 
 @pytest.mark.parametrize("kind", LARGE_WRITES)
-def test_a_replica_frees_the_buffers_of_a_large_write(pair, kind):
+def test_both_nodes_free_the_buffers_of_a_large_write(pair, kind):
     master, replica = pair
-    replica.call("CONFIG", "SET", "repl-backlog-size", "16kb")
-    before = replica.info("memory")["used_memory"]
+    for node in pair:
+        node.call("CONFIG", "SET", "repl-backlog-size", "16kb")
+    before = {node: node.info("memory")["used_memory"] for node in pair}
     Client(master).pipeline(LARGE_WRITES[kind])
     eventually(lambda: replica.call("EXISTS", "key"), "the write")
-    eventually(lambda: replica.info("memory")["used_memory"] < before + (1 << 20), "the buffers to be freed")
+    for node in pair:
+        eventually(lambda node=node: node.info("memory")["used_memory"] < before[node] + (1 << 20), "free buffers")

@@ -41,6 +41,7 @@ impl Batch {
         self.bytes.clear();
         self.bytes.shrink_to(RETAINED_CAPACITY);
         self.commands.clear();
+        self.commands.shrink_to(RETAINED_CAPACITY / size_of::<BatchEntry>());
         self.target = None;
     }
 
