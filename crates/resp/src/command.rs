@@ -55,6 +55,8 @@ pub enum ProtocolError {
     UnauthenticatedBulkLength,
     #[error("Protocol error: unbalanced quotes in request")]
     UnbalancedQuotes,
+    #[error("Protocol error: this port does not serve HTTP")]
+    HttpRequest,
 }
 
 fn printable(byte: u8) -> char {
@@ -348,6 +350,9 @@ fn decode_inline(
     if end > start && buffer[end - 1] == b'\r' {
         end -= 1;
     }
+    if is_http(&buffer[start..end]) {
+        return Err(ProtocolError::HttpRequest);
+    }
     let mut at = start;
     loop {
         while at < end && buffer[at].is_ascii_whitespace() {
@@ -361,6 +366,14 @@ fn decode_inline(
         spans.push(Span { start: at as u32, len: len as u32 });
         at = next;
     }
+}
+
+/// Whether the line is from the head of an HTTP request, whose body would otherwise run as commands.
+/// Any web page can send a `POST` to loopback. Requests with other methods have a `Host` header.
+fn is_http(line: &[u8]) -> bool {
+    line.first_chunk::<5>().is_some_and(|head| {
+        head.eq_ignore_ascii_case(b"post ") || head.eq_ignore_ascii_case(b"host:")
+    })
 }
 
 /// Unquotes the argument at `at` in place. Returns its length and the index after its source.
@@ -493,6 +506,8 @@ mod tests {
             ("*1\r\n#3\r\n", ProtocolError::ExpectedBulk(b'#')),
             ("*1\r\n$-5\r\n", ProtocolError::BadBulkLength),
             ("*1\r\n$99999999999\r\n", ProtocolError::BadBulkLength),
+            ("POST / HTTP/1.0\r\n\r\nFLUSHALL\r\n", ProtocolError::HttpRequest),
+            ("PUT / HTTP/1.1\r\nhost:a\r\n\r\nFLUSHALL\r\n", ProtocolError::HttpRequest),
             ("GET \"abc\r\n", ProtocolError::UnbalancedQuotes),
             ("GET \"a\"b\r\n", ProtocolError::UnbalancedQuotes),
         ] {
