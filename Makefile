@@ -144,6 +144,8 @@ soak: build test-tools
 	$(PYTHON) -m long.consistency --seed $(or $(SEED),1) --runs $(or $(RUNS),4) --duration 60 --proxy
 
 test-partitions: build test-tools
+	@scripts/install.sh haproxy
+	$(PYTEST) tests/long/proxy_cuts.py
 	$(PYTHON) -m long.consistency --partitions --seed $(or $(SEED),1) --runs $(or $(RUNS),15)
 	$(PYTHON) -m long.consistency --partitions --seed $(or $(SEED),16) --runs $(or $(RUNS),15) --workers 12
 

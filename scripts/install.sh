@@ -77,6 +77,7 @@ need_test_all() {
     need ip iproute2
     need shellcheck shellcheck
     need faketime faketime
+    need socat socat
     # For the Rust SDK of the example module.
     ls /usr/lib/llvm-*/lib/libclang.so* >/dev/null 2>&1 || [ -n "${LIBCLANG_PATH:-}" ] || need clang libclang-dev
     need docker-compose docker-compose
@@ -284,6 +285,7 @@ for part in "$@"; do
     build) need_build && apt_install ;;
     ship) need_ship && apt_install ;;
     far) need_far && apt_install ;;
+    haproxy) need haproxy haproxy && apt_install ;;
     package) need_package && apt_install ;;
     test-package) need_test_package && apt_install ;;
     testbed) need_testbed && apt_install ;;

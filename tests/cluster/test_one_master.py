@@ -6,7 +6,7 @@ import signal
 import pytest
 import redis
 
-from support import harness, switchboard
+from support import harness, history, switchboard
 from support.harness import eventually
 from support.recovery import report
 from support.resp import Connection
@@ -65,6 +65,16 @@ def test_stale_replica_failover_on_the_replica_alone_stops_the_master(start):
             return not master.call("SET", "key", 1, socket_timeout=1)
         return True
     eventually(is_fenced, "the master to stop without the sentinel's lease", 10)
+
+
+def test_the_crash_of_a_directly_connected_master_is_proved(start):
+    group = start(plain=1, sentinels=1)
+    master, replica = pair(group)
+    eventually(lambda: shard(replica)["crash_wait"]["reason"] == "direct", "the evidence")
+    master.kill()
+    eventually(lambda: replica.call("SET", "key", 1), "the failover")
+    eventually(lambda: any(f"{master.address} has exited:" in event["text"]
+                           for event in history.told(group.sentinels[0].address)), "the proof of the exit", 10)
 
 
 def test_write_acks_of_any_member_apply_to_the_master(start):

@@ -5,6 +5,7 @@ import signal
 
 import pytest
 
+from long.consistency import proxies
 from long.consistency.checks import verify
 from long.consistency.client import OK, REFUSED, UNKNOWN, Client
 from long.consistency.cluster import Cluster, Settings
@@ -26,6 +27,13 @@ def test_faults_during_slot_moves_violate_nothing(tmp_path, proxy, encrypted):
     assert not result.violations, f"logs and history are in {tmp_path}"
     assert result.rounds > 0
     assert {operation.kind for operation in result.history if operation.outcome == OK} == set(KINDS)
+
+
+@pytest.mark.privileged
+@pytest.mark.skipif(switchboard.why_not() is not None, reason=str(switchboard.why_not()))
+@pytest.mark.real_timing
+def test_a_proxy_that_closes_one_side_makes_no_second_master(folder):
+    assert proxies.run(folder, "socat", [("node-both-ways", "loss-first")]) == {}
 
 
 @pytest.mark.privileged

@@ -4,11 +4,13 @@ use std::collections::BTreeSet;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll, Waker, ready};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
+use slotward_net::Syn;
 use slotward_tls::{Handshakes, Wire};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream, lookup_host};
@@ -23,6 +25,9 @@ use crate::handshake::{self, MAGIC};
 use crate::key::Key;
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
+/// A process that closes a connection itself says so in HTTP/2 first. If its FIN comes later than
+/// this, the server has already acted on that.
+const IDLE_MIN: Duration = Duration::from_millis(50);
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Decides which connections reach the gRPC server.
@@ -43,6 +48,17 @@ pub struct Peer {
     key: Option<Key>,
     /// Wakes the connection's task. `None` once the connection is revoked.
     read_waker: Mutex<Option<Waker>>,
+    /// The connection's first packet.
+    pub syn: Option<Syn>,
+    has_closed_idle: AtomicBool,
+}
+
+impl Peer {
+    /// Whether the connection has ended with a FIN and no last message, as a kernel closes it for a
+    /// process that has died. A firewall sends a reset instead.
+    pub fn has_closed_idle(&self) -> bool {
+        self.has_closed_idle.load(Ordering::Acquire)
+    }
 }
 
 impl Listener {
@@ -79,6 +95,7 @@ impl Listener {
         self: Arc<Self>,
         socket: TcpListener,
     ) -> ReceiverStream<io::Result<Connection>> {
+        Syn::save_on(&socket);
         let (sender, connections) = mpsc::channel(1);
         tokio::spawn(async move {
             let mut handshakes = Handshakes::default();
@@ -122,6 +139,7 @@ impl Listener {
             io::Error::new(io::ErrorKind::PermissionDenied, format!("{from}: {reason}"))
         };
         stream.set_nodelay(true)?;
+        let syn = Syn::take(&stream);
         let mut wire =
             match &self.security.tls {
                 Some(tls) => slotward_tls::accept_member(tls, stream).await.map_err(|error| {
@@ -149,9 +167,11 @@ impl Listener {
             ip: from.ip().to_canonical(),
             key,
             read_waker: Mutex::new(Some(Waker::noop().clone())),
+            syn,
+            has_closed_idle: AtomicBool::new(false),
         });
         self.peers.lock().push(Arc::downgrade(&peer));
-        Ok(Connection { wire, buffered_preface, peer })
+        Ok(Connection { wire, buffered_preface, peer, received_at: Instant::now() })
     }
 
     async fn refusal_without_key(&self, from: IpAddr) -> Option<&'static str> {
@@ -192,6 +212,30 @@ pub struct Connection {
     /// The start of the HTTP/2 preface, if received instead of a handshake.
     buffered_preface: Vec<u8>,
     peer: Arc<Peer>,
+    received_at: Instant,
+}
+
+impl Connection {
+    /// Reads from the peer, and notes how the connection ends.
+    fn poll_wire(
+        &mut self,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let room = buffer.remaining();
+        let result = ready!(Pin::new(&mut self.wire).poll_read(context, buffer));
+        let is_fin = match &result {
+            Ok(()) => room > 0 && buffer.remaining() == room,
+            // TLS reports a FIN without its closing message as an error.
+            Err(error) => error.kind() == io::ErrorKind::UnexpectedEof,
+        };
+        if is_fin && self.received_at.elapsed() >= IDLE_MIN {
+            self.peer.has_closed_idle.store(true, Ordering::Release);
+        }
+        // Also after a reset, since the next read returns no bytes, like one after a FIN.
+        self.received_at = Instant::now();
+        Poll::Ready(result)
+    }
 }
 
 impl Connected for Connection {
@@ -213,7 +257,7 @@ impl AsyncRead for Connection {
             None => return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into())),
         }
         if self.buffered_preface.is_empty() {
-            return Pin::new(&mut self.wire).poll_read(context, buffer);
+            return self.poll_wire(context, buffer);
         }
         let count = self.buffered_preface.len().min(buffer.remaining());
         buffer.put_slice(self.buffered_preface.drain(..count).as_slice());

@@ -32,13 +32,12 @@
 //!   only once the last lease that it acknowledged has expired (rule 6).
 //!
 //! The waits are skipped only if the old master can hold no lease: it never served, it consented
-//! (rule 7), or its streams closed and it is taken to have exited (rule 10). The log accepts one
+//! (rule 7), or its direct lifelines closed, which proves its exit (rule 10). The log accepts one
 //! promotion per epoch, so competing leaders cannot appoint two successors (rule 3).
 //!
 //! The candidate has every write that the whole in-sync set acknowledged, because membership ends
 //! with a restart (rule 4). Later writes may be lost. docs/internals/failover.md lists the
-//! exceptions: forced promotions, shards whose members have all restarted, and proxies that close
-//! the connections of a live node.
+//! exceptions: forced promotions, and shards whose members have all restarted.
 //!
 //! # Message flow
 //!
@@ -50,8 +49,8 @@
 //!
 //! **Fast failover** (M's process exited, so the kernel closed its streams):
 //! 1. S: [`SentinelEvent::StreamClosed`] → `Probe`; no connection succeeds for `reconnect_wait` →
-//!    revoke *e*, `Persist`, then [`Vote`] `gone` to all S. R likewise: `LinkDown { closed }` →
-//!    `ProbeMaster`.
+//!    revoke *e*, `Persist`, then [`Vote`] to all S: `gone` if a direct lifeline closed too. R
+//!    likewise: `LinkDown { closed }` → `ProbeMaster`.
 //! 2. L, with votes of a majority: [`Prepare`] *e+1* to every member.
 //! 3. R: `Halt` and `Persist` the promise, then [`Prepared`] `master_gone` with its replication
 //!    position.

@@ -105,6 +105,8 @@ plants! {
     ReplyWithoutLeaseCheck = 10,
     /// A master relies on acknowledgements from streams that it has closed.
     LeaseOutlivesStream = 10,
+    /// A lifeline that a proxy closes counts as proof of a crash.
+    ProxyTakenForDirect = 10,
 
     // Slot moves (rule 11).
     /// The source resumes serving the slots on timeout, without an outcome.

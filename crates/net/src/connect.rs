@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::net::{TcpSocket, TcpStream, lookup_host};
 use tokio::time::{sleep, timeout};
 
-use crate::learned;
+use crate::{direct, learned};
 
 /// Delay before the name is tried in parallel with a learned address.
 const FALLBACK_DELAY: Duration = Duration::from_millis(200);
@@ -126,6 +126,7 @@ async fn connect_to_any(addresses: &[SocketAddr], source: Option<IpAddr>) -> io:
 
 async fn connect_to(address: SocketAddr, source: Option<IpAddr>) -> io::Result<TcpStream> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
+    direct::mark(&socket, address.is_ipv4());
     if let Some(source) = source {
         socket.bind(SocketAddr::new(source, 0))?;
     }

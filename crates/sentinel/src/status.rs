@@ -26,6 +26,8 @@
 //!     "importing": [slot, ...],  slots that arrive key by key
 //!     "master": node id, "promotable_version",
 //!     "fencing": "possible" | "unknown" | "impossible",   of the master, for a forced promotion
+//!     "crash_wait": {"ms",       from a crash of the master until a replica may be promoted
+//!                    "reason": "direct" | "indirect" | "not connected" | "fencing strict"},
 //!     "settings": {"write-acks", "insync-durable": bool, "stale-replica-failover": bool},
 //!     "takeovers": [ {"epoch", "from": node id, "to": node id,
 //!                     "taken", "end",   the old master's writes between these offsets are lost
@@ -160,6 +162,7 @@ fn shard(view: &SentinelView, shard: &Shard) -> Value {
         "master": shard.master.node.to_string(),
         "promotable_version": shard.in_sync.version,
         "fencing": view.fencing.get(&shard.id).map(|fencing| fencing.name()),
+        "crash_wait": crash_wait(view, shard),
         "settings": {
             "write-acks": if settings.waits_in_sync { "insync" } else { "async" },
             "insync-durable": settings.is_durable,
@@ -168,6 +171,18 @@ fn shard(view: &SentinelView, shard: &Shard) -> Value {
         "takeovers": shard.takeovers.iter().map(takeover).collect::<Vec<_>>(),
         "members": members,
     })
+}
+
+/// How long this sentinel would wait after a crash of the master. Without proof, it waits for the lease.
+fn crash_wait(view: &SentinelView, shard: &Shard) -> Value {
+    let timing = &view.topology.timing;
+    let (wait, reason) = match view.nodes.get(&shard.master.node).and_then(|it| it.is_direct) {
+        _ if timing.fencing_strict => (timing.promise(), "fencing strict"),
+        Some(true) => (timing.reconnect_wait, "direct"),
+        Some(false) => (timing.promise(), "indirect"),
+        None => (timing.promise(), "not connected"),
+    };
+    json!({"ms": wait.0, "reason": reason})
 }
 
 fn takeover(takeover: &PromotionRecord) -> Value {

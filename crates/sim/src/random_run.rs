@@ -77,12 +77,18 @@ pub fn plan(seed: u64) -> Plan {
         timing: Timing { fencing_strict: strict, ..timing },
         repl_timeout_us: random.one_of(&[2_000, 6_000]) * MS,
         has_lifelines: forces_promotions(seed),
+        has_proxies: has_proxies(seed),
     }
 }
 
 /// Whether replicas outside the in-sync set are promoted in this seed's run.
 fn forces_promotions(seed: u64) -> bool {
     seed % 4 == 3
+}
+
+/// Whether the nodes are behind proxies in this seed's run.
+fn has_proxies(seed: u64) -> bool {
+    seed % 5 == 2
 }
 
 /// Requests a takeover on some node, or changes its `stale-replica-failover`.
@@ -105,6 +111,9 @@ pub fn simulate(mut world: World, seed: u64) -> Result<Report, String> {
     world.faults = Faults::random(&mut random);
     for _ in 0..6 + random.below(12) {
         inject_fault(&mut world, &mut random);
+        if has_proxies(seed) && random.chance(250) {
+            world.fail_proxy(random.one_of(&world.nodes().collect::<Vec<_>>()));
+        }
         if forces_promotions(seed) {
             invite_forced_promotion(&mut world, &mut random);
         }

@@ -31,6 +31,7 @@ pub fn scale(shards: usize, clock: RealClock) -> Result<String, String> {
         drift_percent: 8,
         repl_timeout_us: 60_000_000,
         has_lifelines: true,
+        has_proxies: false,
     });
     world.clients_paused = true;
     world.measure(clock);

@@ -134,6 +134,12 @@ pub const SCENARIOS: &[Scenario] = &[
             ..Plan::one_shard(seed, 3)
         },
     },
+    Scenario {
+        name: "proxy_closes_one_side",
+        bug: Plant::ProxyTakenForDirect,
+        script: proxy_closes_one_side,
+        plan: |seed| Plan { has_proxies: true, ..with_lifelines(seed, 3) },
+    },
 ];
 
 impl Scenario {
@@ -635,6 +641,15 @@ fn lease_outlives_stream(world: &mut World) -> ScenarioResult {
         world.close_link_to(m, replica);
     }
     world.run_for(2_000);
+    heal_and_converge(world)
+}
+
+/// The sentinels and the replicas see the master's connections close. The master sees nothing.
+fn proxy_closes_one_side(world: &mut World) -> ScenarioResult {
+    let m = master(world);
+    world.fail_proxy(m);
+    let is_replaced = |world: &World| world.master(0).is_some_and(|current| current != m);
+    expect(world.run_until(3_000, is_replaced), "a replica takes over")?;
     heal_and_converge(world)
 }
 

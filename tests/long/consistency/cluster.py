@@ -68,7 +68,7 @@ class Cluster:
             keys = KeyFile(folder)
             for process in self.processes:
                 process.command += keys.options
-        self._by_address = {process.address: process for process in self.processes}
+        self._by_address = {self.announced(process): process for process in self.processes}
         self._crashes = []
         self._log_read = dict.fromkeys(self.processes, 0)
 
@@ -86,6 +86,10 @@ class Cluster:
         self.client_ports.append(proxy_port or node.port)
         self.client_hosts[proxy_port or node.port] = node.host
         return node
+
+    def announced(self, process):
+        """The address by which the other members know the process."""
+        return process.address
 
     def _house(self, process):
         if self.switchboard:
@@ -111,7 +115,7 @@ class Cluster:
             for process in self.processes:
                 process.wait_ready()
             status, _, errors = harness.run_binary("cluster", "form", "--masters", self.shard_count,
-                                                   *(node.address for node in self.nodes))
+                                                   *map(self.announced, self.nodes))
             assert status == 0, errors
             self.wait_healthy()
         except BaseException:

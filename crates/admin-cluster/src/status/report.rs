@@ -75,6 +75,15 @@ pub struct ShardReport {
     /// The shard's most recent failovers.
     #[serde(default)]
     pub takeovers: Vec<TakeoverReport>,
+    /// What a crash of the master would cost. Absent without sentinels.
+    pub(crate) crash_wait: Option<CrashWait>,
+}
+
+/// The time from a master's crash until a replica may be promoted.
+#[derive(Debug, Clone, Deserialize)]
+pub(crate) struct CrashWait {
+    pub(crate) ms: u64,
+    pub(crate) reason: String,
 }
 
 /// A change of a shard's master, and the writes lost in it.

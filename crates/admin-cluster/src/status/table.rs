@@ -94,9 +94,21 @@ fn new_table(rows: &[Vec<String>], wide: bool) -> Table {
     table
 }
 
+/// Explains why a crash of the shard's master would pause writes for a whole lease.
+fn slow_failover(shard: &ShardReport) -> Option<String> {
+    let wait = shard.crash_wait.as_ref()?;
+    let why = match wait.reason.as_str() {
+        "indirect" => "it cannot show that it reaches the sentinels without a proxy",
+        "fencing strict" => "`fencing strict` is set",
+        _ => return None,
+    };
+    let seconds = wait.ms as f64 / 1000.0;
+    Some(format!("{}: a crash of its master pauses writes for {seconds:.1} s: {why}", shard.name))
+}
+
 /// Returns the notes printed below the table.
 fn notes(report: &Report, now: u64) -> Vec<String> {
-    let mut lines = Vec::new();
+    let mut lines: Vec<String> = report.shards.iter().filter_map(slow_failover).collect();
     for node in report.nodes() {
         let NodeStats { link_error, silent, open_slots, .. } = &node.figures;
         if let Some(why) = link_error {

@@ -734,8 +734,8 @@ impl Failover {
             return Decision::Commit(best.from, PromotionBasis::NeverServed);
         }
         // The fast path needs a witness for each source of the lease: a majority of sentinels, and
-        // the candidate. Even a live master gives up the acknowledgements of a stream that it
-        // closes (rule 10). A proxy may close one without its knowledge, hence `fencing strict`.
+        // the candidate. Each of those sentinels has proof that the master's process has ended,
+        // which no proxy can give (rule 10).
         let master_exited = view.count_votes(shard, |vote| vote.gone) >= view.majority()
             && !view.topology.timing.fencing_strict
             && saw_master_exit(view, &best, self.epoch);

@@ -12,7 +12,7 @@ use super::announce::{instance, publish, publish_data_loss, publish_master, publ
 use super::disks::disk_event;
 use super::leader::{Fencing, LeaderState, LeaderView};
 use super::requests::RecentRequests;
-use super::watch::WatchedNode;
+use super::watch::{DownCause, WatchedNode};
 use super::{
     MasterOffsets, NodeStatus, Revocations, SentinelConfig, SentinelEffect, SentinelEvent, StreamId,
 };
@@ -212,6 +212,7 @@ impl SentinelMachine {
             heartbeat: watched.and_then(|watched| watched.heartbeat.clone()),
             since_heartbeat: now.since(last_contact),
             connected: watched.is_some_and(|watched| watched.stream.is_some()),
+            is_direct: watched.and_then(WatchedNode::is_direct),
             sdown: watched.is_some_and(|watched| watched.sdown),
             odown: master_of.is_some_and(|shard| self.odown.contains(&shard)),
             failing_over: shard.is_some_and(|shard| {
@@ -283,6 +284,10 @@ impl SentinelMachine {
         self.last_step = now;
     }
 
+    fn watched_mut(&mut self, member: Member) -> Option<&mut WatchedNode> {
+        self.nodes.get_mut(&member.node).filter(|watched| watched.incarnation == member.incarnation)
+    }
+
     fn on_event(&mut self, now: Millis, event: SentinelEvent, effects: &mut Vec<SentinelEffect>) {
         match event {
             SentinelEvent::Tick => {}
@@ -290,9 +295,14 @@ impl SentinelMachine {
                 self.on_opened(now, stream, member, effects);
             }
             SentinelEvent::StreamClosed(stream) => self.on_closed(now, stream, effects),
-            SentinelEvent::Lifeline { of, is_open } => {
-                if let Some(watched) = self.nodes.get_mut(&of.node) {
-                    watched.on_lifeline(now, of.incarnation, is_open);
+            SentinelEvent::LifelineOpened { of, is_direct } => {
+                if let Some(watched) = self.watched_mut(of) {
+                    watched.on_lifeline_opened(is_direct);
+                }
+            }
+            SentinelEvent::LifelineClosed { of, was_idle } => {
+                if let Some(watched) = self.watched_mut(of) {
+                    watched.on_lifeline_closed(now, was_idle);
                 }
             }
             SentinelEvent::RoundTrip(stream, round_trip) => {
@@ -695,7 +705,7 @@ impl SentinelMachine {
                 self.next_timeout = self.next_timeout.min(timeout);
             }
             let is_silent = expects_heartbeats && now >= timeout;
-            let down = is_silent || watched.has_exited(now);
+            let down = is_silent || watched.is_cut_off(now);
             if down != watched.sdown {
                 watched.sdown = down;
                 self.next_health_at = now;
@@ -938,21 +948,22 @@ impl SentinelMachine {
     }
 }
 
-/// Builds the event for a reachability change. `downtime` is the time unreachable and whether the
-/// connection was closed; `None` means reachable again.
+/// Builds the event for a reachability change. `downtime` is the time unreachable and its cause;
+/// `None` means reachable again.
 fn reachability_event(
     node: &Node,
     shard: Option<&Shard>,
-    downtime: Option<(Millis, bool)>,
+    downtime: Option<(Millis, DownCause)>,
 ) -> ClusterEvent {
     let name = address(node);
     let event = match downtime {
         None => ClusterEvent::new(EventKind::Heard, format!("{name} is reachable again")),
-        Some((time, is_closed)) => {
-            let text = if is_closed {
-                format!("{name} has exited: its connection closed and reconnecting failed")
-            } else {
-                format!("{name} has sent no heartbeat for {} ms", time.0)
+        Some((time, cause)) => {
+            let closed = "its connection closed and reconnecting failed";
+            let text = match cause {
+                DownCause::Exited => format!("{name} has exited: {closed}"),
+                DownCause::CutOff => format!("{name} has exited or is cut off: {closed}"),
+                DownCause::Silent => format!("{name} has sent no heartbeat for {} ms", time.0),
             };
             ClusterEvent::new(EventKind::Silent, text).with_duration(time)
         }

@@ -44,13 +44,20 @@ pub enum SentinelEvent {
     StreamOpened(StreamId, Member),
     /// A stream ended.
     StreamClosed(StreamId),
-    /// A node's idle connection has opened or closed. A running node never closes it, and a firewall
-    /// has no packet of it to reject.
-    Lifeline {
+    /// A node has opened its lifeline: an idle connection that it never closes while it runs, and of
+    /// which a firewall has no packet to reject.
+    LifelineOpened {
         /// The node's incarnation.
         of: Member,
-        /// Whether it is open now.
-        is_open: bool,
+        /// Whether the connection is known to end in the node's own kernel, and not in a proxy.
+        is_direct: bool,
+    },
+    /// A node's lifeline has closed.
+    LifelineClosed {
+        /// The node's incarnation.
+        of: Member,
+        /// Whether it ended with a FIN and no last message, as when the process at its end dies.
+        was_idle: bool,
     },
     /// The measured round-trip time of this stream.
     RoundTrip(StreamId, Millis),
@@ -123,6 +130,8 @@ pub struct NodeStatus {
     pub since_heartbeat: Millis,
     /// Whether a stream is open.
     pub connected: bool,
+    /// Whether its lifeline is direct, so that its crash can be proved. `None` before it has one.
+    pub is_direct: Option<bool>,
     /// Subjectively down.
     pub sdown: bool,
     /// Objectively down: the node is a master, and a majority has voted that it cannot reach it.

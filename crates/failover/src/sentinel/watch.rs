@@ -5,8 +5,9 @@ use slotward_types::{Incarnation, Millis};
 
 use super::StreamId;
 use crate::message::{DiskStatus, Heartbeat};
+use crate::plant::{Plant, planted};
 
-/// After this much silence, a closed lifeline proves nothing: TCP's keepalive may have ended it.
+/// After this much silence, a broken lifeline says nothing: TCP's keepalive may have ended it.
 const LIFELINE_SILENCE_MAX: Millis = Millis(60_000);
 
 /// One node, as this sentinel sees it.
@@ -19,13 +20,38 @@ pub(super) struct WatchedNode {
     pub(super) heartbeat: Option<Heartbeat>,
     pub(super) stream: Option<StreamId>,
     closed: Option<ClosedStream>,
-    has_lifeline: bool,
+    /// The newest lifeline of this incarnation.
+    lifeline: Option<Lifeline>,
     /// The round-trip time to the node.
     pub(super) round_trip: Millis,
     /// Whether `+sdown` has been published.
     pub(super) sdown: bool,
     /// The time since which every heartbeat has reported an unhealthy disk.
     pub(super) disk_unhealthy_since: Option<Millis>,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Lifeline {
+    is_direct: bool,
+    state: LifelineState,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum LifelineState {
+    Open,
+    /// Closed by the kernel at its other end, for a process that died there.
+    ClosedIdle,
+    /// Reset, timed out or given up. The node may be running.
+    Broken,
+}
+
+/// Why a node counts as down.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum DownCause {
+    Exited,
+    /// Its connections have closed, without proof that it has exited.
+    CutOff,
+    Silent,
 }
 
 /// A stream that ended and was not opened again.
@@ -48,7 +74,7 @@ impl WatchedNode {
             heartbeat: None,
             stream: None,
             closed: None,
-            has_lifeline: false,
+            lifeline: None,
             round_trip: Millis(0),
             sdown: false,
             disk_unhealthy_since: None,
@@ -86,16 +112,31 @@ impl WatchedNode {
         true
     }
 
-    pub(super) fn on_lifeline(&mut self, now: Millis, incarnation: Incarnation, is_open: bool) {
-        let is_evidence = is_open || now.since(self.last_seen) <= LIFELINE_SILENCE_MAX;
-        if incarnation == self.incarnation && is_evidence {
-            self.has_lifeline = is_open;
+    pub(super) fn on_lifeline_opened(&mut self, is_direct: bool) {
+        self.lifeline = Some(Lifeline { is_direct, state: LifelineState::Open });
+    }
+
+    pub(super) fn on_lifeline_closed(&mut self, now: Millis, was_idle: bool) {
+        let Some(lifeline) = &mut self.lifeline else { return };
+        if was_idle {
+            lifeline.state = LifelineState::ClosedIdle;
+        } else if now.since(self.last_seen) <= LIFELINE_SILENCE_MAX {
+            lifeline.state = LifelineState::Broken;
         }
+    }
+
+    fn has_lifeline(&self) -> bool {
+        self.lifeline.is_some_and(|lifeline| lifeline.state == LifelineState::Open)
+    }
+
+    /// Whether the last lifeline was direct. `None` if there has been none.
+    pub(super) fn is_direct(&self) -> Option<bool> {
+        self.lifeline.map(|lifeline| lifeline.is_direct)
     }
 
     /// Whether the process has a connection that it has not closed.
     pub(super) fn is_connected(&self) -> bool {
-        self.stream.is_some() || self.has_lifeline
+        self.stream.is_some() || self.has_lifeline()
     }
 
     /// Drops the evidence that the node has exited. It may have returned without connecting here.
@@ -146,22 +187,33 @@ impl WatchedNode {
         }
     }
 
-    /// Whether the process is known to have exited: its stream and its lifeline closed, no new stream
-    /// opened within the reconnect wait, and the last probe did not connect in time.
+    /// Whether the process is known to have exited. Closed connections alone do not show that: a
+    /// proxy closes them for a live node, whose own ends stay open and whose lease runs on.
     pub(super) fn has_exited(&self, now: Millis) -> bool {
+        let is_proof = |lifeline: Lifeline| {
+            lifeline.state == LifelineState::ClosedIdle
+                && (lifeline.is_direct || planted(Plant::ProxyTakenForDirect))
+        };
+        self.is_cut_off(now) && self.lifeline.is_some_and(is_proof)
+    }
+
+    /// Whether its stream and its lifeline closed, no new stream opened within the reconnect wait,
+    /// and the last probe did not connect in time.
+    pub(super) fn is_cut_off(&self, now: Millis) -> bool {
         self.closed.as_ref().is_some_and(|closed| {
-            !self.has_lifeline
+            !self.has_lifeline()
                 && !closed.probe_connected
                 && now.since(closed.at) >= closed.wait
                 && now.since(closed.probed_at) >= probe_interval(closed.wait)
         })
     }
 
-    /// Returns the time the node has been unreachable, and whether its connection was closed.
-    pub(super) fn downtime(&self, now: Millis, listening_since: Millis) -> (Millis, bool) {
+    /// Returns the time the node has been unreachable, and why.
+    pub(super) fn downtime(&self, now: Millis, listening_since: Millis) -> (Millis, DownCause) {
         match &self.closed {
-            Some(closed) => (now.since(closed.at), true),
-            None => (now.since(self.last_seen.max(listening_since)), false),
+            Some(closed) if self.has_exited(now) => (now.since(closed.at), DownCause::Exited),
+            Some(closed) => (now.since(closed.at), DownCause::CutOff),
+            None => (now.since(self.last_seen.max(listening_since)), DownCause::Silent),
         }
     }
 
@@ -199,17 +251,36 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_lifeline_that_closes_in_time_shows_an_exit() {
-        for (closed_at, has_exited) in [(None, false), (Some(5_000), true), (Some(300_000), false)]
-        {
+    fn only_a_direct_lifeline_that_closes_idle_proves_an_exit() {
+        let now = Millis(300_000);
+        for (why, is_direct, close, is_cut_off, has_exited) in [
+            ("a crash", Some(true), Some((5_000, true)), true, true),
+            ("a firewall that rejects packets", Some(true), None, false, false),
+            (
+                "a firewall that resets all connections",
+                Some(true),
+                Some((5_000, false)),
+                true,
+                false,
+            ),
+            ("a keepalive that fails", Some(true), Some((300_000, false)), false, false),
+            ("a proxy that stops", Some(false), Some((5_000, true)), true, false),
+            ("no lifeline yet", None, None, true, false),
+        ] {
             let mut node = WatchedNode::new(Millis(0), Incarnation(1));
             node.on_opened(Millis(0), StreamId(1), Incarnation(1));
-            node.on_lifeline(Millis(0), Incarnation(1), true);
-            node.on_closed(Millis(0), StreamId(1), &Timing::default());
-            if let Some(at) = closed_at {
-                node.on_lifeline(Millis(at), Incarnation(1), false);
+            if let Some(is_direct) = is_direct {
+                node.on_lifeline_opened(is_direct);
             }
-            assert_eq!(node.has_exited(Millis(300_000)), has_exited, "{closed_at:?}");
+            node.on_closed(Millis(0), StreamId(1), &Timing::default());
+            if let Some((at, was_idle)) = close {
+                node.on_lifeline_closed(Millis(at), was_idle);
+            }
+            assert_eq!(
+                (node.is_cut_off(now), node.has_exited(now)),
+                (is_cut_off, has_exited),
+                "{why}"
+            );
         }
     }
 
@@ -220,14 +291,14 @@ mod tests {
         let mut node = WatchedNode::new(Millis(0), Incarnation(1));
         node.on_opened(Millis(0), StreamId(1), Incarnation(1));
         node.on_closed(Millis(0), StreamId(1), &short);
-        assert!(!node.has_exited(Millis(49)));
+        assert!(!node.is_cut_off(Millis(49)));
         assert!(!node.probe_due(Millis(60), &long));
-        assert!(node.has_exited(Millis(60)));
+        assert!(node.is_cut_off(Millis(60)));
 
         // The next probe has the new wait.
         node.on_probed(true);
         assert!(node.probe_due(Millis(150), &long));
-        assert!(!node.has_exited(Millis(299)));
-        assert!(node.has_exited(Millis(300)));
+        assert!(!node.is_cut_off(Millis(299)));
+        assert!(node.is_cut_off(Millis(300)));
     }
 }

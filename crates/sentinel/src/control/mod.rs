@@ -123,8 +123,12 @@ enum Message {
         /// Receives whether the stream was accepted.
         accepted: oneshot::Sender<bool>,
     },
-    LifelineOpened(StreamId, slotward_topology::Member, lifelines::Call),
-    LifelineClosed(StreamId, slotward_topology::Member),
+    LifelineOpened(slotward_topology::Member, lifelines::OpenLifeline),
+    LifelineClosed {
+        id: StreamId,
+        of: slotward_topology::Member,
+        was_idle: bool,
+    },
     SentinelView(oneshot::Sender<SentinelView>),
     RemoveUnreachable,
     SetRetired(bool),
@@ -443,9 +447,11 @@ impl Task {
                     self.step(SentinelEvent::StreamOpened(stream, node));
                 }
             }
-            Message::LifelineOpened(id, of, call) => self.on_lifeline(id, of, call),
-            Message::LifelineClosed(id, of) => {
-                self.lifelines.on_closed(id, of).into_iter().for_each(|event| self.step(event));
+            Message::LifelineOpened(of, lifeline) => self.on_lifeline(of, lifeline),
+            Message::LifelineClosed { id, of, was_idle } => {
+                if let Some(event) = self.lifelines.on_closed(id, of, was_idle) {
+                    self.step(event);
+                }
             }
             Message::RemoveUnreachable => self.remove_unreachable(),
             Message::SetRetired(is_retired) => self.context.group.set_retired(is_retired),
@@ -473,12 +479,12 @@ impl Task {
     }
 
     /// Accepts a lifeline only beside a stream, so that a clone cannot replace the original's.
-    fn on_lifeline(&mut self, id: StreamId, of: slotward_topology::Member, call: lifelines::Call) {
+    fn on_lifeline(&mut self, of: slotward_topology::Member, lifeline: lifelines::OpenLifeline) {
         if self.streams.get(&of.node).is_some_and(|stream| stream.incarnation == of.incarnation) {
             let welcome = Welcome { sentinel: self.context.group.raft_id() };
             // The node may have disconnected, which is reported next.
-            let _ = call.try_send(Ok(welcome));
-            let event = self.lifelines.on_opened(id, of, call);
+            let _ = lifeline.call.try_send(Ok(welcome));
+            let event = self.lifelines.on_opened(of, lifeline);
             self.step(event);
         }
     }

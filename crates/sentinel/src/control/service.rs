@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use slotward_failover::{Entry, SentinelEvent, SentinelId, StreamId};
+use slotward_net::Dialled;
 use slotward_proto::control::control_server::Control as Service;
 use slotward_proto::control::propose_reply::Outcome;
 use slotward_proto::control::{
@@ -23,6 +24,7 @@ use tonic::codegen::BoxStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::directory::DirectorySender;
+use super::lifelines::OpenLifeline;
 use super::{
     Control, Message, OUTBOX_CAPACITY, PROPOSE_TIMEOUT, Peers, SentinelView, invalid_message,
     propose,
@@ -137,6 +139,11 @@ impl Service for ControlService {
         &self,
         request: Request<slotward_proto::control::Member>,
     ) -> Result<Response<Self::LifelineStream>, Status> {
+        let peer: Option<Arc<slotward_auth::Peer>> = request.extensions().get().cloned();
+        let header = request.metadata().get(Dialled::HEADER);
+        let dialled = header.and_then(|value| Dialled::parse(value.to_str().ok()?));
+        let syn = peer.as_ref().and_then(|peer| peer.syn);
+        let is_direct = syn.zip(dialled).is_some_and(|(syn, dialled)| syn.is_from(dialled));
         let of = request.into_inner().try_into().map_err(invalid_message)?;
         let id = StreamId(self.next_stream_id.fetch_add(1, Ordering::Relaxed));
         let (call, replies) = mpsc::channel(1);
@@ -144,9 +151,11 @@ impl Service for ControlService {
         let inbox = self.control.inbox.clone();
         // One task sends both, so they arrive in order. They fail only when the sentinel stops.
         slotward_tasks::spawn(async move {
-            let _ = inbox.send(Message::LifelineOpened(id, of, call)).await;
+            let _ =
+                inbox.send(Message::LifelineOpened(of, OpenLifeline { id, call, is_direct })).await;
             let _ = ended.await;
-            let _ = inbox.send(Message::LifelineClosed(id, of)).await;
+            let was_idle = peer.is_some_and(|peer| peer.has_closed_idle());
+            let _ = inbox.send(Message::LifelineClosed { id, of, was_idle }).await;
         });
         // The server drops the replies when the connection closes.
         let replies = ReceiverStream::new(replies).map(move |reply| {

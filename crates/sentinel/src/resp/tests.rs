@@ -53,6 +53,7 @@ fn node(byte: u8, port: u16) -> Node {
 
 fn status(byte: u8, role: NodeRole, offset: u64) -> NodeStatus {
     NodeStatus {
+        is_direct: Some(true),
         heartbeat: Some(Heartbeat {
             from: run(byte),
             seq: 9,
@@ -486,6 +487,10 @@ fn status_json() {
           ],
           "shards": [
             {
+              "crash_wait": {
+                "ms": 50,
+                "reason": "direct"
+              },
               "epoch": 3,
               "fencing": null,
               "id": 1,

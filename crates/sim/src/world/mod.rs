@@ -61,9 +61,11 @@ pub struct Plan {
     pub drift_percent: u64,
     /// The replication link's idle timeout, in microseconds.
     pub repl_timeout_us: u64,
-    /// Whether nodes open lifelines. Those of older versions do not, which only forced promotions
-    /// rely on.
+    /// Whether a lifeline closes only with its node or proxy. Otherwise it closes with every stream,
+    /// which only forced promotions cannot bear.
     pub has_lifelines: bool,
+    /// Whether each node reaches the other processes through a proxy of its own.
+    pub has_proxies: bool,
 }
 
 impl Plan {
@@ -78,6 +80,7 @@ impl Plan {
             drift_percent: 8,
             repl_timeout_us: 6_000 * MS,
             has_lifelines: false,
+            has_proxies: false,
         }
     }
 }

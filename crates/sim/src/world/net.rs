@@ -32,6 +32,8 @@ pub(super) struct Net {
     held_messages: BTreeMap<(Proc, Proc), VecDeque<(u64, Event)>>,
     /// Earliest delivery time per direction (for scenarios).
     pub(super) delayed_until: BTreeMap<(Proc, Proc), u64>,
+    /// Streams whose lifelines a proxy has closed.
+    closed_by_proxy: BTreeSet<ConnId>,
     last_conn_id: u64,
 }
 
@@ -147,6 +149,20 @@ impl World {
         self.send_on(conn, from, to, Event::Closed(conn));
     }
 
+    /// The node's proxy fails: the other processes see their connections close, while the node's own
+    /// ends stay open and receive nothing.
+    pub(crate) fn fail_proxy(&mut self, node: Proc) {
+        assert!(self.plan.has_proxies, "nothing closes a direct connection for a live node");
+        self.trace_line(|world| format!("the proxy of {} fails", world.name(node)));
+        let streams = self.procs[node].streams.clone();
+        self.net.closed_by_proxy.extend(streams.values());
+        for (other, conn) in streams.into_iter().chain(self.procs[node].plane.links()) {
+            let delay = self.delay();
+            self.schedule_local(delay, other, Event::Closed(conn));
+        }
+        self.isolate(node);
+    }
+
     /// The other end of a connection has closed.
     pub(super) fn on_closed(&mut self, proc: Proc, conn: ConnId) {
         let stream = self.procs[proc].streams.iter().find(|(_, known)| **known == conn);
@@ -161,15 +177,11 @@ impl World {
     fn on_stream_closed(&mut self, proc: Proc, other: Proc, conn: ConnId) {
         if self.is_sentinel(proc) {
             self.step_sentinel(proc, SentinelEvent::StreamClosed(StreamId(conn.0)));
-            // The kernel closes the lifeline along with the stream.
-            if self.plan.has_lifelines
-                && !self.is_alive(other)
-                && !self.net.powered_off.contains(&other)
-            {
-                self.step_sentinel(
-                    proc,
-                    SentinelEvent::Lifeline { of: self.member(other), is_open: false },
-                );
+            // The kernel closes the lifeline along with the stream, and so does a failing proxy.
+            let has_exited = !self.is_alive(other) && !self.net.powered_off.contains(&other);
+            if has_exited || self.net.closed_by_proxy.remove(&conn) || !self.plan.has_lifelines {
+                let of = self.member(other);
+                self.step_sentinel(proc, SentinelEvent::LifelineClosed { of, was_idle: true });
             }
         } else {
             self.step_node(proc, NodeEvent::SentinelDown(SentinelId(other as u64)));
@@ -219,12 +231,11 @@ impl World {
         self.procs[node].last_received.insert(sentinel, self.now);
         let opened = SentinelEvent::StreamOpened(StreamId(conn.0), self.member(node));
         self.step_sentinel(sentinel, opened);
-        if self.plan.has_lifelines {
-            self.step_sentinel(
-                sentinel,
-                SentinelEvent::Lifeline { of: self.member(node), is_open: true },
-            );
-        }
+        let is_direct = !self.plan.has_proxies;
+        self.step_sentinel(
+            sentinel,
+            SentinelEvent::LifelineOpened { of: self.member(node), is_direct },
+        );
         self.step_node(node, NodeEvent::SentinelUp(SentinelId(sentinel as u64)));
     }
 }

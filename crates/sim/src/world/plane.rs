@@ -180,12 +180,19 @@ impl NodeDataPlane {
             || self.link.as_ref().is_some_and(|link| link.conn == conn)
     }
 
+    /// The open links, with their peers.
+    pub(super) fn links(&self) -> Vec<(Proc, ConnId)> {
+        let link = self.link.as_ref().map(|link| (link.proc, link.conn));
+        let sessions = self.sessions.iter().map(|(conn, session)| (session.replica, *conn));
+        sessions.chain(link).collect()
+    }
+
     /// Removes all links and returns their peers.
     pub(super) fn take_links(&mut self) -> Vec<(Proc, ConnId)> {
-        let link = self.link.take().map(|link| (link.proc, link.conn));
-        let sessions = std::mem::take(&mut self.sessions);
-        let sessions = sessions.into_iter().map(|(conn, session)| (session.replica, conn));
-        sessions.chain(link).collect()
+        let links = self.links();
+        self.link = None;
+        self.sessions.clear();
+        links
     }
 
     pub(super) fn is_syncing(&self) -> bool {

@@ -46,9 +46,13 @@ impl LeaderView<'_> {
         {
             return Fencing::Possible;
         }
-        match self.is_connected(shard.master.node) || self.topology.timing.fencing_strict {
-            true => Fencing::Impossible,
-            false => Fencing::Unknown,
+        // A port that refuses connections may be the proxy's, with the master running behind it.
+        let master = self.nodes.get(&shard.master.node);
+        let may_run = master.is_some_and(|it| it.is_connected() || it.is_direct() == Some(false));
+        if may_run || self.topology.timing.fencing_strict {
+            Fencing::Impossible
+        } else {
+            Fencing::Unknown
         }
     }
 
