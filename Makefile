@@ -187,7 +187,7 @@ test-rules: test-tools
 	PATH="$$PATH:.venv/tools/usr/bin" promtool test rules deploy/prometheus/tests.yml
 
 test-upgrade: build test-tools
-	OLD=$(abspath $(OLD)) $(PYTEST) -s tests/long/rolling_upgrade.py
+	OLD=$(abspath $(OLD)) $(PYTEST) -s tests/long/rolling_upgrade.py tests/long/rolling_upgrade_tls.py
 
 test-clients: build test-tools
 	@scripts/install.sh clients

@@ -21,6 +21,8 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
 pub struct Connector {
     /// The TLS configuration, if `tls-cluster` is on.
     pub tls: Option<Arc<Tls>>,
+    /// Without `tls-cluster`, the configuration for peers that speak TLS. It can change at run time.
+    pub optional_tls: Option<Arc<Tls>>,
     /// The keys of this process.
     pub keyring: Arc<Keyring>,
 }
@@ -33,21 +35,47 @@ impl Connector {
         (error.kind() == io::ErrorKind::PermissionDenied).then_some(error)
     }
 
+    /// The configuration to use with every peer that speaks TLS, if TLS is not required.
+    pub(crate) fn preferred_tls(&self) -> Option<&Tls> {
+        let tls = self.optional_tls.as_deref().filter(|_| self.tls.is_none())?;
+        tls.configs()?.prefers_member_tls.then_some(tls)
+    }
+
+    /// Also returns the error of the TLS handshake, if the connection has fallen back to plaintext.
+    async fn open(&self, host: &str, port: u16) -> io::Result<(Wire, Option<io::Error>)> {
+        use io::ErrorKind::{BrokenPipe, ConnectionReset, InvalidData, UnexpectedEof};
+        let preferred = self.preferred_tls();
+        match slotward_tls::connect(self.tls.as_deref().or(preferred), host, port).await {
+            Err(error)
+                if preferred.is_some()
+                    && [BrokenPipe, ConnectionReset, InvalidData, UnexpectedEof]
+                        .contains(&error.kind()) =>
+            {
+                Ok((slotward_tls::connect(None, host, port).await?, Some(error)))
+            }
+            opened => Ok((opened?, None)),
+        }
+    }
+
     async fn connect(&self, host: &str, port: u16) -> io::Result<Wire> {
         let keys = self.keyring.keys().await;
-        let mut wire = slotward_tls::connect(self.tls.as_deref(), host, port).await?;
+        let (mut wire, tls_error) = self.open(host, port).await?;
         slotward_net::record_source(wire.local_addr()?.ip());
-        if keys.is_empty() && !self.keyring.is_enforced() {
+        // Only the handshake shows whether a fallback was justified.
+        if keys.is_empty() && !self.keyring.is_enforced() && tls_error.is_none() {
             return Ok(wire);
         }
         let binding = wire.channel_binding()?;
-        let outcome =
-            timeout(HANDSHAKE_TIMEOUT, handshake::as_client(&mut wire, &keys, &binding)).await??;
+        let handshake = handshake::as_client(&mut wire, &keys, &binding, tls_error.is_some());
+        let outcome = timeout(HANDSHAKE_TIMEOUT, handshake).await??;
         let reason = match (outcome, self.keyring.is_enforced()) {
             (Outcome::Mutual, _) | (Outcome::Tolerated, false) => return Ok(wire),
-            (Outcome::Unsupported, false) => {
-                return slotward_tls::connect(self.tls.as_deref(), host, port).await;
-            }
+            (Outcome::Unsupported, false) => return Ok(self.open(host, port).await?.0),
+            (Outcome::Downgraded, _) => &format!(
+                "the peer speaks TLS, but its handshake failed ({}). Nodes and sentinels must \
+                 trust each other's certificates: check tls-ca-cert-file",
+                tls_error.expect("only a fallback is refused")
+            ),
             (Outcome::Unsupported, true) => {
                 "the peer closed the connection, or is of an older version"
             }

@@ -10,6 +10,9 @@
 //! The client sends its proof first, so connecting to the port yields no material for offline
 //! password guessing. Under TLS `binding` is the session's exporter value (RFC 9266), so a proof
 //! cannot be relayed to another session.
+//!
+//! A server that speaks TLS marks its nonce, as in RFC 8446, section 4.1.3. A client that has fallen
+//! back to plaintext refuses such a server. The proofs cover the nonce, so the mark cannot be removed.
 
 use std::io;
 
@@ -20,6 +23,7 @@ use crate::keyring::Keyring;
 
 /// Differs from the HTTP/2 preface, which older versions and peers without keys begin with.
 pub(crate) const MAGIC: [u8; 8] = *b"SWAUTH1\n";
+const SPEAKS_TLS: [u8; 8] = *b"SWTLS\0\0\0";
 const PROVED: u8 = 1;
 const TOLERATED: u8 = 2;
 const REFUSED: u8 = 3;
@@ -35,6 +39,8 @@ pub(crate) enum Outcome {
     Refused,
     /// The server is of an older version, and the connection is unusable.
     Unsupported,
+    /// The client has fallen back to plaintext, although the server speaks TLS.
+    Downgraded,
 }
 
 fn client_tags(keys: &[Key], transcript: &[u8]) -> Vec<u8> {
@@ -70,13 +76,18 @@ pub(crate) async fn as_client(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     keys: &[Key],
     binding: &[u8],
+    is_fallback: bool,
 ) -> io::Result<Outcome> {
     let nonce = random();
     send(stream, &MAGIC, &nonce).await?;
     if receive(stream).await.ok() != Some(MAGIC) {
         return Ok(Outcome::Unsupported);
     }
-    let transcript = [&MAGIC[..], &nonce, &receive::<KEY_BYTES>(stream).await?, binding].concat();
+    let server_nonce = receive::<KEY_BYTES>(stream).await?;
+    if is_fallback && server_nonce.ends_with(&SPEAKS_TLS) {
+        return Ok(Outcome::Downgraded);
+    }
+    let transcript = [&MAGIC[..], &nonce, &server_nonce, binding].concat();
     let tags = client_tags(keys, &transcript);
     send(stream, &[(tags.len() / KEY_BYTES) as u8], &tags).await?;
     Ok(match stream.read_u8().await? {
@@ -94,8 +105,12 @@ pub(crate) async fn as_server(
     keys: &[Key],
     binding: &[u8],
     allows_keyless: bool,
+    speaks_tls: bool,
 ) -> io::Result<Option<Key>> {
-    let nonce = random();
+    let mut nonce: [u8; KEY_BYTES] = random();
+    if speaks_tls {
+        nonce[KEY_BYTES - SPEAKS_TLS.len()..].copy_from_slice(&SPEAKS_TLS);
+    }
     let transcript = [&MAGIC[..], &receive::<KEY_BYTES>(stream).await?, &nonce, binding].concat();
     send(stream, &MAGIC, &nonce).await?;
     let mut tags = vec![0; usize::from(stream.read_u8().await?) * KEY_BYTES];
@@ -159,13 +174,26 @@ mod tests {
             let (mut near, mut far) = tokio::io::duplex(4096);
             let server = async {
                 assert_eq!(receive(&mut far).await?, MAGIC);
-                as_server(&mut far, &[a, b], b"1", allows_keyless).await
+                as_server(&mut far, &[a, b], b"1", allows_keyless, true).await
             };
             assert_eq!(
-                tokio::try_join!(as_client(&mut near, &keys, binding), server).unwrap(),
+                tokio::try_join!(as_client(&mut near, &keys, binding, false), server).unwrap(),
                 want,
                 "{why}"
             );
+        }
+    }
+
+    #[tokio::test]
+    async fn only_a_server_without_tls_justifies_a_fallback() {
+        let keys = [Key([1; KEY_BYTES])];
+        for (speaks_tls, want) in [(false, Outcome::Mutual), (true, Outcome::Downgraded)] {
+            let (mut near, mut far) = tokio::io::duplex(4096);
+            tokio::spawn(async move {
+                assert_eq!(receive(&mut far).await?, MAGIC);
+                as_server(&mut far, &keys, b"", false, speaks_tls).await
+            });
+            assert_eq!(as_client(&mut near, &keys, b"", true).await.unwrap(), want);
         }
     }
 

@@ -28,6 +28,8 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// A process that closes a connection itself says so in HTTP/2 first. If its FIN comes later than
 /// this, the server has already acted on that.
 const IDLE_MIN: Duration = Duration::from_millis(50);
+/// The first byte that a TLS client sends.
+const TLS_HANDSHAKE_RECORD: u8 = 0x16;
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Decides which connections reach the gRPC server.
@@ -140,24 +142,21 @@ impl Listener {
         };
         stream.set_nodelay(true)?;
         let syn = Syn::take(&stream);
-        let mut wire =
-            match &self.security.tls {
-                Some(tls) => slotward_tls::accept_member(tls, stream).await.map_err(|error| {
-                    match error.kind() {
-                        io::ErrorKind::InvalidData => denied(&error.to_string()),
-                        _ => error,
-                    }
-                })?,
-                None => Wire::Plain(stream),
-            };
+        let mut wire = self.accept(stream).await.map_err(|error| match error.kind() {
+            io::ErrorKind::InvalidData => denied(&error.to_string()),
+            _ => error,
+        })?;
         let head = handshake::receive(&mut wire).await?;
-        let refusal = self.refusal_without_key(from.ip().to_canonical()).await;
+        let refusal =
+            self.refusal_without_key(from.ip().to_canonical(), wire.has_peer_certificate()).await;
         let mut key = None;
         let mut buffered_preface = head.to_vec();
         if head == MAGIC {
             let keys = self.security.keyring.keys().await;
             let binding = wire.channel_binding()?;
-            key = handshake::as_server(&mut wire, &keys, &binding, refusal.is_none()).await?;
+            let speaks_tls = self.security.preferred_tls().is_some();
+            key = handshake::as_server(&mut wire, &keys, &binding, refusal.is_none(), speaks_tls)
+                .await?;
             buffered_preface.clear();
         }
         if let (None, Some(reason)) = (key, refusal) {
@@ -174,7 +173,26 @@ impl Listener {
         Ok(Connection { wire, buffered_preface, peer, received_at: Instant::now() })
     }
 
-    async fn refusal_without_key(&self, from: IpAddr) -> Option<&'static str> {
+    /// Without `tls-cluster`, the peer chooses: version 0.5 speaks only plaintext then.
+    async fn accept(&self, stream: TcpStream) -> io::Result<Wire> {
+        if let Some(tls) = &self.security.tls {
+            return slotward_tls::accept_member(tls, stream).await;
+        }
+        if let Some(tls) = self.security.preferred_tls() {
+            let mut first = [0];
+            stream.peek(&mut first).await?;
+            if first == [TLS_HANDSHAKE_RECORD] {
+                return slotward_tls::accept(tls, stream).await;
+            }
+        }
+        Ok(Wire::Plain(stream))
+    }
+
+    async fn refusal_without_key(
+        &self,
+        from: IpAddr,
+        has_certificate: bool,
+    ) -> Option<&'static str> {
         let keyring = &self.security.keyring;
         if keyring.is_enforced() {
             return Some(
@@ -182,6 +200,7 @@ impl Listener {
             );
         }
         let is_refused = keyring.is_in_protected_mode()
+            && !has_certificate
             && !from.is_loopback()
             && !self.is_known_host(from).await;
         is_refused.then_some(

@@ -56,6 +56,7 @@ fn start_embedded_sentinel(
     };
     let announced =
         address(&slotward_config::SentinelAddress { host, port, grpc_port: announced_port });
+    let secures_links = connector.tls.is_some();
     let config = SentinelConfig {
         bind: bound_addresses(&settings.bind)?,
         port,
@@ -64,7 +65,7 @@ fn start_embedded_sentinel(
         embedded: Some(if seeds.is_empty() { EmbeddedMode::Bootstrap } else { EmbeddedMode::Join }),
         seeds: seeds.iter().map(address).collect(),
         announce: Some(announced),
-        security: connector.tls.map(|tls| Security { tls, port: 0, secures_links: true }),
+        security: connector.optional_tls.map(|tls| Security { tls, port: 0, secures_links }),
         keyring: connector.keyring,
         raft_heartbeat_ms: settings.raft_heartbeat_ms,
         raft_election_ms: (settings.raft_election_min_ms, settings.raft_election_max_ms),

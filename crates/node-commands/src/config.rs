@@ -191,6 +191,7 @@ fn resetstat(call: &mut NodeCall<'_>) -> CommandResult {
 async fn rewrite(call: &mut NodeCall<'_>) -> CommandResult {
     check_rewritable(call.node)?;
     let result = call.write_file(|node| write_file(node, slotward_config::rewrite)).await;
+    users::record_declared(call).await;
     finish_rewrite(call, result)
 }
 
@@ -250,7 +251,7 @@ fn write_file(node: &Node, render: Rewrite) -> io::Result<Vec<String>> {
     let included = slotward_config::included_users(&text, &config);
     let (users, skipped_users) =
         acl::lines(&node.acl, node.commands.registry(), config.settings(), &included);
-    config.set_users(users);
+    config.set_users(users.clone());
     module::settings::copy_to(&mut config);
     let replace = if config.settings().has_secrets() {
         slotward_system::replace_private
@@ -258,6 +259,12 @@ fn write_file(node: &Node, render: Rewrite) -> io::Result<Vec<String>> {
         slotward_system::replace
     };
     replace(path, &bytes_of(&render(&text, &config)))?;
+    let included = included.bytes().map(|line| line.iter().map(|word| text_of(word)).collect());
+    config.set_users(included.chain(users).collect());
+    // An `aclfile` was not written, and may have edits that the node has yet to load.
+    if config.settings().aclfile.is_empty() {
+        node.acl.update_declared(node.commands.registry(), config.settings());
+    }
     Ok(skipped_users)
 }
 

@@ -258,9 +258,11 @@ fn credentials(config: &SentinelConfig, settings: &Settings) -> Credentials {
     let passwords =
         choices.into_iter().find(|choice| choice.iter().any(|password| !password.is_empty()));
     // Sentinels that discover each other through a master do not know each other's hosts. Redis
-    // Sentinel's default is `no`, too.
-    let is_default_off =
-        !lines.monitors.is_empty() && !config.settings.is_explicit("protected-mode");
+    // Sentinel's default is `no`, too. Where they have certificates, those admit them.
+    let has_certificates = settings.tls_replication && settings.tls_auth_clients != "no";
+    let is_default_off = !lines.monitors.is_empty()
+        && !has_certificates
+        && !config.settings.is_explicit("protected-mode");
     Credentials {
         is_restricted: !settings.cluster_secret.is_empty()
             || !settings.masterauth.is_empty() && settings.masteruser.is_empty()

@@ -85,7 +85,7 @@ pub struct Security {
     /// The TLS client port; 0 disables it. If it equals [`SentinelConfig::port`], plaintext clients
     /// are not served.
     pub port: u16,
-    /// Whether links to and from nodes and other sentinels use TLS.
+    /// Whether links to and from nodes and other sentinels require TLS.
     pub secures_links: bool,
 }
 
@@ -375,7 +375,8 @@ impl SentinelConfig {
 
     /// Returns the connector for gRPC connections.
     pub(crate) fn connector(&self) -> Connector {
-        Connector { tls: self.links_tls(), keyring: Arc::clone(&self.keyring) }
+        let optional_tls = self.security.as_ref().map(|security| Arc::clone(&security.tls));
+        Connector { tls: self.links_tls(), optional_tls, keyring: Arc::clone(&self.keyring) }
     }
 
     /// The TLS client port, if any.

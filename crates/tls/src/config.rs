@@ -45,6 +45,8 @@ pub struct TlsConfigs {
     pub client: Arc<ClientConfig>,
     /// The earliest expiry time of our certificates and their CAs, in Unix seconds.
     pub expires_at: u64,
+    /// Whether gRPC connections use TLS even without `tls-cluster`, because the data does.
+    pub prefers_member_tls: bool,
 }
 
 /// The current TLS configuration. A reload does not affect existing connections.
@@ -130,6 +132,7 @@ impl TlsConfigs {
             )
         });
         Ok(TlsConfigs {
+            prefers_member_tls: settings.tls_replication || settings.port == 0 && anchors.is_some(),
             member_server: member_server.transpose()?,
             expires_at: expires_at.unwrap_or(u64::MAX),
             server: server(settings, &provider, &versions, server_cert.clone(), verifier)?,

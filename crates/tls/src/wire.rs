@@ -103,6 +103,11 @@ impl Wire {
         exported.map_err(io::Error::other)
     }
 
+    /// Whether the peer has presented a trusted certificate.
+    pub fn has_peer_certificate(&self) -> bool {
+        matches!(self, Wire::Secured(stream) if stream.get_ref().1.peer_certificates().is_some())
+    }
+
     /// The common name in the peer's certificate.
     pub fn peer_name(&self) -> Option<String> {
         let Wire::Secured(stream) = self else { return None };

@@ -84,7 +84,11 @@ impl Security {
 
     /// Opens connections to sentinels.
     pub fn connector(&self, settings: &Settings) -> Connector {
-        Connector { tls: self.cluster_tls(settings), keyring: Arc::clone(&self.keyring) }
+        Connector {
+            tls: self.cluster_tls(settings),
+            optional_tls: Some(Arc::clone(&self.tls)),
+            keyring: Arc::clone(&self.keyring),
+        }
     }
 
     /// Reloads changed files, if a check is due.

@@ -48,7 +48,7 @@ pub(crate) async fn serve(
     let console = Console::new(slotward_console::Options {
         // Set on each request, since the nodes change.
         seeds: Vec::new(),
-        security: match config.links_tls() {
+        security: match config.links_tls().or_else(|| config.servers_tls.clone()) {
             Some(tls) => slotward_console::Security::Server(tls),
             None => slotward_console::Security::Plaintext,
         },
