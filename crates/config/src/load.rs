@@ -198,15 +198,27 @@ impl Loader<'_> {
             // Strip Windows line endings.
             let value = value.trim_end_matches('\r');
             let Some(variable) = variable(key, value) else { continue };
-            // Templates leave a variable empty when the secret comes from a file.
-            if value.is_empty()
-                && variables.iter().any(|(other, _)| other.strip_suffix("_FILE") == Some(key))
+            // A template leaves a variable empty if its own is not set. That must not turn off the
+            // file's password, key or snapshots. An empty number or choice is refused below.
+            if let Variable::Value(row) = variable
+                && (row.kind == Kind::Text && value.is_empty()
+                    || row.kind.is_multi_word() && value.trim_ascii().is_empty())
             {
+                let has_file =
+                    variables.iter().any(|(it, _)| it.strip_suffix("_FILE") == Some(key));
+                if !has_file && !self.config.is_explicit(row.name) {
+                    let words = [row.name.to_owned(), String::new()];
+                    self.warn_if_no_password(&words, &format!("the environment variable {key}"));
+                }
                 continue;
             }
             let location = format!("Reading the environment variable {key}");
             let words = match variable {
                 Variable::Unknown => vec![setting_name(key), value.to_owned()],
+                // An empty list is written as in `redis.conf`.
+                Variable::Value(row) if row.kind == Kind::Words && value == "\"\"" => {
+                    vec![row.name.to_owned(), String::new()]
+                }
                 Variable::Value(row) => [
                     vec![row.name.to_owned()],
                     split_value(row.kind, normalize_bool(row.kind, value)),
@@ -215,8 +227,7 @@ impl Loader<'_> {
                 Variable::InFile(row) => vec![row.name.to_owned(), self.secret(value, &location)?],
             };
             self.apply_directive(&words, &location, &quote_line(&words), 0)?;
-            self.warn_if_no_password(&words, &format!("the environment variable {key}"));
-            if let Some(row) = find(&words[0]).filter(|row| row.secret && !value.is_empty()) {
+            if let Some(row) = find(&words[0]).filter(|row| row.secret) {
                 self.config.set_external(row, Some(&words[1..]));
             }
         }

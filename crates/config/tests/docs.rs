@@ -23,7 +23,8 @@ name or an invalid value aborts startup.
 four characters. A password that begins with `#` must be quoted.
 
 **Environment.** `true` and `false` are `yes` and `no`, as in YAML. Variables that Kubernetes sets for a Service
-called `slotward` (`SLOTWARD_PORT=tcp://…`, `SLOTWARD_SERVICE_HOST`…) are ignored.
+called `slotward` (`SLOTWARD_PORT=tcp://…`, `SLOTWARD_SERVICE_HOST`…) are ignored. An empty variable for text or a list
+counts as unset. For an empty list, give two quotes as the value: `SLOTWARD_SAVE='\"\"'`.
 
 **Passwords** are bytes, as in Redis, and may be in any encoding; all other values are UTF-8. To disable the password, write
 `requirepass \"\"` in `redis.conf`. An empty password from any other source logs a warning at startup; an empty
