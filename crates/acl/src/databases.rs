@@ -28,7 +28,7 @@ impl DatabaseRules {
         Ok(DatabaseRules::Some(numbers))
     }
 
-    fn allows(&self, number: u16) -> bool {
+    pub(crate) fn allows(&self, number: u16) -> bool {
         match self {
             DatabaseRules::All => true,
             DatabaseRules::Some(numbers) => numbers.binary_search(&number).is_ok(),

@@ -3,6 +3,8 @@
 use slotward_commands::Registry;
 
 use crate::channels::ChannelRules;
+use crate::databases::DatabaseRules;
+use crate::keys::KeyPermissions;
 use crate::{AclFastPath, AclRequest, Denied, PasswordHash, Permissions, RuleError, is_space};
 
 /// Default permissions of new users.
@@ -177,6 +179,28 @@ impl User {
         self.permissions
             .iter()
             .any(|selector| selector.allows_indirect(access) && selector.check(request).is_ok())
+    }
+
+    /// Whether the user may read this key in a database that passes `is_allowed`.
+    fn may_read_where(&self, key: &[u8], is_allowed: impl Fn(&DatabaseRules) -> bool) -> bool {
+        self.permissions.iter().any(|selector| {
+            is_allowed(&selector.databases) && selector.keys.allows(key, KeyPermissions::READ)
+        })
+    }
+
+    /// Whether the key patterns let the user read this key in this database.
+    pub fn may_read(&self, db: u16, key: &[u8]) -> bool {
+        self.may_read_where(key, |databases| databases.allows(db))
+    }
+
+    /// Like [`User::may_read`], for at least one database.
+    pub fn may_read_in_any_db(&self, key: &[u8]) -> bool {
+        self.may_read_where(key, |_| true)
+    }
+
+    /// Like [`User::may_read`], for all databases.
+    pub fn may_read_in_every_db(&self, key: &[u8]) -> bool {
+        self.may_read_where(key, |databases| *databases == DatabaseRules::All)
     }
 
     /// Whether the user may subscribe to a channel or pattern.

@@ -17,7 +17,7 @@ const SLOT_WORDS: usize = Slot::COUNT as usize / 64;
 pub trait Listener: Send + Sync {
     /// Called when `actor` (see [`crate::Db::set_actor`]) changes or removes a key in a subscribed
     /// slot. The slot is held.
-    fn changed(&self, slot: Slot, key: &[u8], actor: u64);
+    fn changed(&self, slot: Slot, db: DbIndex, key: &[u8], actor: u64);
 
     /// All keys may have changed (a flush, a swap, a new data set). The worker barrier is held.
     fn all_changed(&self);
@@ -75,7 +75,7 @@ impl Listeners {
         if self.is_listening(slot)
             && let Some(listener) = self.listener.get()
         {
-            listener.changed(slot, key, actor);
+            listener.changed(slot, db, key, actor);
         }
         if self.observer_enabled.load(Ordering::Relaxed)
             && let Some(observer) = self.observer.get()
@@ -193,7 +193,7 @@ mod tests {
     struct RecordingListener(Mutex<Vec<(String, u64)>>);
 
     impl Listener for RecordingListener {
-        fn changed(&self, _: Slot, key: &[u8], actor: u64) {
+        fn changed(&self, _: Slot, _: DbIndex, key: &[u8], actor: u64) {
             self.0.lock().push((String::from_utf8_lossy(key).into_owned(), actor));
         }
 

@@ -2,7 +2,7 @@
 //!
 //! In the default mode, every key of a client's read commands is tracked, and the client gets one
 //! invalidation when the key changes. In `BCAST` mode no keys are tracked: the client gets an
-//! invalidation for every change under its prefixes.
+//! invalidation for every change under its prefixes, to a key that its user may read at that time.
 //!
 //! Changes are collected on the writing thread and sent when the operation (or transaction) ends,
 //! while its slots are still locked: [`Tracking::flush`].
@@ -22,9 +22,10 @@ use std::sync::atomic::{AtomicUsize, Ordering, fence};
 
 use parking_lot::RwLock;
 use slotward_commands::SizeLimit;
-use slotward_keyspace::{Keyspace, Listener};
+use slotward_keyspace::{DbIndex, Keyspace, Listener};
 use slotward_proxy::RemoteReader;
 use slotward_types::Slot;
+use smallvec::SmallVec;
 
 use crate::services::clients::{Client, Clients, mark};
 use crate::services::pubsub::{Delivery, Invalidation, PubSub};
@@ -88,8 +89,14 @@ impl TrackingState {
     }
 }
 
-/// Changed keys, each with the ID of the client that changed it (0 for none or several).
-type ChangedKeys = BTreeMap<Box<[u8]>, u64>;
+/// The changes to the keys of one name.
+struct Change {
+    /// The ID of the client that made them; 0 for none or several.
+    actor: u64,
+    databases: SmallVec<[DbIndex; 2]>,
+}
+
+type ChangedKeys = BTreeMap<Box<[u8]>, Change>;
 
 /// Unsent invalidations of this thread's current operation.
 #[derive(Default)]
@@ -122,7 +129,7 @@ pub struct Tracking {
 }
 
 impl Listener for Tracking {
-    fn changed(&self, slot: Slot, key: &[u8], actor: u64) {
+    fn changed(&self, slot: Slot, db: DbIndex, key: &[u8], actor: u64) {
         // Queue nothing without tracking clients, or a later client would get stale invalidations.
         if !self.is_used() {
             return;
@@ -135,9 +142,13 @@ impl Listener for Tracking {
             let prefixes = self.prefixes.read();
             for prefix in prefixes.keys().filter(|prefix| key.starts_with(prefix)) {
                 let keys = pending.broadcast.entry(prefix.clone()).or_default();
-                let writer = keys.entry(key.into()).or_insert(actor);
-                if *writer != actor {
-                    *writer = 0;
+                let change = Change { actor, databases: SmallVec::new() };
+                let change = keys.entry(key.into()).or_insert(change);
+                if change.actor != actor {
+                    change.actor = 0;
+                }
+                if !change.databases.contains(&db) {
+                    change.databases.push(db);
                 }
             }
         });
@@ -286,23 +297,27 @@ impl Tracking {
         }
     }
 
-    fn broadcast_prefix(&self, prefix: &[u8], keys: &BTreeMap<Box<[u8]>, u64>) {
+    fn broadcast_prefix(&self, prefix: &[u8], keys: &ChangedKeys) {
         let all = Invalidation::new(Some(keys.keys().cloned().collect()));
         let clients = self.prefixes.read().get(prefix).cloned().unwrap_or_default();
         for remote in clients.iter().filter_map(|client| RemoteReader::from_id(*client)) {
             self.broadcast_to_remote(remote, keys);
         }
         for client in clients.into_iter().filter_map(|client| self.connections.get(client)) {
-            let skips_own =
-                client.has_flag(mark::NO_LOOP) && keys.values().any(|actor| *actor == client.id);
-            if !skips_own {
+            let Some(account) = client.account.load_full() else { continue };
+            let user = account.user.load();
+            let is_sent = |key: &[u8], change: &Change| {
+                !(client.has_flag(mark::NO_LOOP) && change.actor == client.id)
+                    && change.databases.iter().any(|db| user.may_read(db.0, key))
+            };
+            if keys.iter().all(|(key, change)| is_sent(key, change)) {
                 self.send_invalidation(&client, all.clone());
                 continue;
             }
-            let others = keys.iter().filter(|(_, actor)| **actor != client.id);
-            let others: Box<[_]> = others.map(|(key, _)| key.clone()).collect();
-            if !others.is_empty() {
-                self.send_invalidation(&client, Invalidation::new(Some(others)));
+            let sent = keys.iter().filter(|(key, change)| is_sent(key, change));
+            let sent: Box<[_]> = sent.map(|(key, _)| key.clone()).collect();
+            if !sent.is_empty() {
+                self.send_invalidation(&client, Invalidation::new(Some(sent)));
             }
         }
     }
@@ -311,8 +326,8 @@ impl Tracking {
     /// from replicas also needs theirs: it may have cached the old value after the master's report.
     fn broadcast_to_remote(&self, reader: RemoteReader, keys: &ChangedKeys) {
         let feeds = &self.pubsub.feeds;
-        let keys = keys.iter().filter(|(key, actor)| {
-            **actor != reader.id() && (reader.reads_replicas() || feeds.is_origin_of(key))
+        let keys = keys.iter().filter(|(key, change)| {
+            change.actor != reader.id() && (reader.reads_replicas() || feeds.is_origin_of(key))
         });
         let keys: Vec<_> = keys.map(|(key, _)| key.to_vec()).collect();
         if !keys.is_empty() {
@@ -321,11 +336,27 @@ impl Tracking {
     }
 
     /// Passes another node's invalidation on to a client. `None` invalidates all keys.
-    pub fn forward_invalidation(&self, client: u64, keys: Option<Vec<Vec<u8>>>) {
-        if let Some(client) = self.connections.get(client) {
-            let keys = keys.map(|keys| keys.into_iter().map(Vec::into_boxed_slice).collect());
-            self.send_invalidation(&client, Invalidation::new(keys));
+    pub fn forward_invalidation(&self, client: u64, mut keys: Option<Vec<Vec<u8>>>) {
+        let Some(client) = self.connections.get(client) else { return };
+        if let Some(names) = &mut keys {
+            let Some(account) = client.account.load_full() else { return };
+            let user = account.user.load();
+            let may_name = if client.has_flag(mark::BROADCAST) {
+                names.retain(|key| user.may_read_in_any_db(key));
+                // A feed does not name the database.
+                names.iter().all(|key| user.may_read_in_every_db(key))
+            } else {
+                // A broadcast may have been under way when the client changed its mode.
+                names.iter().all(|key| user.may_read_in_any_db(key))
+            };
+            if names.is_empty() {
+                return;
+            }
+            // Invalidating everything reveals no name.
+            keys = keys.filter(|_| may_name);
         }
+        let keys = keys.map(|keys| keys.into_iter().map(Vec::into_boxed_slice).collect());
+        self.send_invalidation(&client, Invalidation::new(keys));
     }
 
     /// Invalidates all keys for the tracking clients that pass a filter.
@@ -437,10 +468,10 @@ mod tests {
         let slot = slot_of(b"key");
         tracking.track_key(slot, b"key", reader.id);
         assert_eq!((tracking.keys(), tracking.items()), (1, 1));
-        tracking.changed(slot, b"other", 0);
+        tracking.changed(slot, DbIndex(0), b"other", 0);
         tracking.flush();
         assert!(!pubsub.push_queue(0).has_queued(), "it has not read that one");
-        tracking.changed(slot, b"key", 0);
+        tracking.changed(slot, DbIndex(0), b"key", 0);
         assert!(!pubsub.push_queue(0).has_queued(), "the operation is not over");
         tracking.flush();
         assert!(pubsub.push_queue(0).has_queued());
