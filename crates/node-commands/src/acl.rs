@@ -3,7 +3,7 @@
 use slotward_acl::{AclRequest, LogEntry, Permissions, User, is_valid_name};
 use slotward_commands::{Arg, CmdError, Command, CommandLookup, Group, Secrets};
 use slotward_node::cluster::users::{
-    can_change_synchronously, change, change_local, remove_cached_users,
+    can_change_synchronously, change, change_local, record_declared, remove_cached_users,
 };
 use slotward_node::execution::acl;
 use slotward_node::execution::call::{
@@ -262,6 +262,8 @@ fn load<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
             Ok(())
         })
         .await?;
+        call.node.acl.update_declared(call.node.commands.registry(), &call.live.settings);
+        record_declared(call).await;
         close_if_user_deleted(call);
         call.reply.ok();
         Ok(())
@@ -272,7 +274,14 @@ async fn save(call: &mut NodeCall<'_>) -> CommandResult {
     if call.live.settings.aclfile.is_empty() {
         return Err(NO_ACL_FILE);
     }
-    let result = call.write_file(|node| files::save(&node.acl, &node.live.load().settings)).await;
+    let result = call.write_file(|node| {
+        let settings = &node.live.load().settings;
+        files::save(&node.acl, settings)?;
+        node.acl.update_declared(node.commands.registry(), settings);
+        Ok(())
+    });
+    let result = result.await;
+    record_declared(call).await;
     result.map_err(|error| {
         tracing::warn!(%error, "cannot write the ACL file");
         CmdError::text(

@@ -1,4 +1,4 @@
-//! Secrets from environment variables and the files that they name, in a node with sentinels.
+//! Secrets that have changed in the configuration or the environment of a node with sentinels.
 //!
 //! The cluster keeps its own copy of users and shared settings, and the more recent change wins. A
 //! secret that this node did not have during its last run replaces the cluster's, on all nodes. Any
@@ -11,9 +11,9 @@ use slotward_acl::{DEFAULT_USER, PasswordHash};
 use slotward_commands::CmdError;
 use slotward_config::{Config, SharedSettings, bytes_of, text_of};
 use slotward_node::Node;
-use slotward_node::cluster::control;
+use slotward_node::cluster::{control, users};
 use slotward_node::settings::shared;
-use slotward_node_base::services::secret_record::{self, RECORDED};
+use slotward_node_base::services::secret_record;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -47,14 +47,18 @@ impl ExternalSecrets {
             is_first: before.is_none(),
             ..ExternalSecrets::default()
         };
-        for name in RECORDED {
-            let Some(secret) = config.external_secret(name) else { continue };
-            let line = secret_record::line(name, &PasswordHash::of(&secret));
+        let settings = Arc::clone(config.settings());
+        for (name, secret) in secret_record::secrets(&settings) {
+            // In a file, it is a part of the declared users.
+            if name == "requirepass" && config.external_secret(name).is_none() {
+                continue;
+            }
+            let line = secret_record::line(name, &PasswordHash::of(secret));
             if before.as_ref().is_none_or(|before| before.contains(&line)) {
                 continue;
             }
             secrets.has_new_password |= name == "requirepass";
-            let new = text_of(&secret);
+            let new = text_of(secret);
             if let Some(old) = cached.get(name).filter(|old| *old != new) {
                 config.set_superseded(name, Some(old));
                 secrets.replacements.push(Replacement { name, old: Some(old.to_owned()), new });
@@ -96,17 +100,23 @@ impl ExternalSecrets {
         let is_covered = self.replacements.iter().any(|known| known.name == "masterauth");
         if (is_replacing || is_outdated) && !is_covered && user == DEFAULT_USER {
             self.replacements.push(Replacement { name: "masterauth", old, new: text_of(password) });
+        } else if !is_covered && node.acl.has_edited_passwords(user) {
+            let valid =
+                [login_password, password].into_iter().find(|it| node.acl.accepts(user, it));
+            let new = valid.map(text_of);
+            self.replacements.extend(new.map(|new| Replacement { name: "masterauth", old, new }));
         }
     }
 
     /// Hands the changed secrets to the cluster, then records them. A crash in between repeats this.
     pub(crate) async fn propagate(self, node: Arc<Node>) {
+        users::propagate_edits(&node).await;
         while self.has_new_password && control::has_sentinels(&node) && node.acl.expedite_password()
         {
             tokio::time::sleep(RETRY_INTERVAL).await;
         }
         while !self.replacements.is_empty() && control::has_sentinels(&node) {
-            let author = "a changed secret in the environment".to_owned();
+            let author = "a changed secret in the configuration".to_owned();
             match shared::change(&node, author, |shared| self.replace_in(shared)).await {
                 Ok(()) => break,
                 Err(error) => tracing::debug!(%error, "the cluster keeps its secrets for now"),

@@ -1,8 +1,8 @@
 //! The secrets that a node has had since it started. At the next startup, they tell a new secret in
-//! the environment from an outdated one.
+//! the configuration from an outdated one.
 //!
 //! ```text
-//! slotward-secrets-PORT   one line per secret: its name and SHA-256
+//! slotward-secrets-PORT   one line per secret: its name and SHA-256; then the declared users
 //! ```
 
 use std::path::PathBuf;
@@ -14,7 +14,7 @@ use slotward_config::{Config, SETTINGS, Settings};
 use slotward_encryption::key_store;
 
 /// The settings of which a cluster may keep a copy.
-pub const RECORDED: [&str; 4] = ["requirepass", "masteruser", "masterauth", "cluster-secret"];
+const RECORDED: [&str; 4] = ["requirepass", "masteruser", "masterauth", "cluster-secret"];
 
 /// The state of the file.
 #[derive(Debug)]
@@ -23,7 +23,9 @@ pub struct SecretRecord {
     pub external: Vec<&'static str>,
     /// The lines, once this run has replaced those of the last.
     text: Mutex<Option<String>>,
-    /// Whether `text` has changed since it was last handed out for saving.
+    /// The lines of [`Acl::declared_lines`](super::acl::Acl::declared_lines).
+    declared: Mutex<String>,
+    /// Whether the lines have changed since they were last handed out for saving.
     is_unsaved: AtomicBool,
 }
 
@@ -42,16 +44,20 @@ pub fn read(settings: &Settings) -> Option<String> {
     key_store().read_to_string(&path(settings)).ok()
 }
 
-/// The lines for the values of these settings.
-pub fn lines(settings: &Settings) -> Vec<String> {
+/// The recorded settings that are set, with their values.
+pub fn secrets(settings: &Settings) -> impl Iterator<Item = (&'static str, &Vec<u8>)> {
     let values = [
         &settings.requirepass,
         &settings.masteruser,
         &settings.masterauth,
         &settings.cluster_secret,
     ];
-    let set = RECORDED.into_iter().zip(values).filter(|(_, value)| !value.is_empty());
-    set.map(|(name, value)| line(name, &PasswordHash::of(value))).collect()
+    RECORDED.into_iter().zip(values).filter(|(_, value)| !value.is_empty())
+}
+
+/// The lines for the values of these settings.
+pub fn lines(settings: &Settings) -> Vec<String> {
+    secrets(settings).map(|(name, value)| line(name, &PasswordHash::of(value))).collect()
 }
 
 impl SecretRecord {
@@ -59,7 +65,12 @@ impl SecretRecord {
     pub fn new(config: &Config) -> SecretRecord {
         let names = SETTINGS.iter().map(|row| row.name);
         let external = names.filter(|name| config.external_secret(name).is_some()).collect();
-        SecretRecord { external, text: Mutex::default(), is_unsaved: AtomicBool::new(false) }
+        SecretRecord {
+            external,
+            text: Mutex::default(),
+            declared: Mutex::default(),
+            is_unsaved: AtomicBool::new(false),
+        }
     }
 
     /// Discards the record of the last run, and begins this one's with these lines.
@@ -82,10 +93,19 @@ impl SecretRecord {
         }
     }
 
-    /// The file's content, if it has changed since the last call and there is anything to record.
+    /// Replaces the lines about the declared users.
+    pub fn set_declared(&self, lines: String) {
+        let mut declared = self.declared.lock();
+        if *declared != lines {
+            *declared = lines;
+            self.is_unsaved.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// The file's content, if it has changed since the last call.
     pub fn take_unsaved(&self) -> Option<String> {
         let text = self.text.lock();
         let is_unsaved = self.is_unsaved.swap(false, Ordering::Relaxed);
-        text.clone().filter(|text| is_unsaved && !text.is_empty())
+        text.as_ref().filter(|_| is_unsaved).map(|text| format!("{text}{}", self.declared.lock()))
     }
 }

@@ -13,7 +13,7 @@ use slotward_acl::{AclRequest, DEFAULT_USER, User};
 use slotward_commands::{CmdError, Registry};
 use slotward_encryption::key_store;
 use slotward_node_base::services::acl::draft::Draft;
-use slotward_node_base::services::acl::files::{cache_path, parse_cluster_users};
+use slotward_node_base::services::acl::files::{cache_path, load_cached, parse_cluster_users};
 use slotward_node_base::services::acl::requirepass::password_rules;
 use slotward_resp::OwnedArgs;
 use slotward_tasks::Ticker;
@@ -54,18 +54,17 @@ pub async fn change<T>(
     call: &NodeCall<'_>,
     edit: impl Fn(&mut Draft<'_>) -> Result<T, CmdError>,
 ) -> Result<T, CmdError> {
-    if call
-        .node
-        .regions
-        .region()
-        .is_some_and(|region| region.with_users && region.role.is_follower())
-    {
+    if follows_users(call.node) {
         return Err(CmdError::text(
             "READONLY This region follows the users of the primary region. Change them there",
         ));
     }
     let client = &call.conn.client;
     change_as(call.node, (client.id, client.user_and_address()), call.locked.is_some(), edit).await
+}
+
+fn follows_users(node: &Node) -> bool {
+    node.regions.region().is_some_and(|region| region.with_users && region.role.is_follower())
 }
 
 /// Like [`change`], on behalf of a given client ID (0 for none). The client may hold a barrier
@@ -111,6 +110,55 @@ pub async fn propagate_password(node: Arc<Node>) {
             let _ignored =
                 change_as(&node, (0, "CONFIG SET requirepass".to_owned()), false, |_| Ok(())).await;
         }
+    }
+}
+
+/// Hands the edits of the declared users to the cluster. Retries until the sentinels accept them.
+pub async fn propagate_edits(node: &Arc<Node>) {
+    const RETRY_INTERVAL: Duration = Duration::from_millis(250);
+    let edits = node.acl.pending_edits();
+    if edits.is_empty() {
+        return;
+    }
+    for edit in &edits {
+        let name = String::from_utf8_lossy(&edit.name);
+        tracing::warn!(
+            "the configuration of the user '{name}' has changed, and applies to all nodes"
+        );
+    }
+    // The node's users include the edits, so proposing them as they are is enough.
+    let unchanged = |_: &mut Draft<'_>| match follows_users(node) {
+        true => Err(CmdError::text("ERR this region follows the users of another")),
+        false => Ok(()),
+    };
+    let author = || (0, "a changed configuration".to_owned());
+    while change_as(node, author(), false, unchanged).await.is_err() {
+        if follows_users(node) {
+            tracing::warn!("the changed users are ignored: change them in the primary region");
+            return discard_edits(node);
+        }
+        tokio::time::sleep(RETRY_INTERVAL).await;
+    }
+    node.acl.clear_edits();
+}
+
+/// Returns to the cluster's users.
+fn discard_edits(node: &Node) {
+    node.acl.clear_edits();
+    // The cache is written before the users are applied, so it is never older than they are.
+    let _result = change_local(node, 0, |draft| {
+        if let Some(users) = load_cached(node.commands.registry(), &node.live.load().settings) {
+            draft.replace_all(users);
+        }
+        Ok(())
+    });
+}
+
+/// Saves the record of the declared users after a command has read or written their file. A
+/// transaction cannot wait for the disk, and leaves that to the next change.
+pub async fn record_declared(call: &NodeCall<'_>) {
+    if call.locked.is_none() {
+        call.node.record_secrets().await;
     }
 }
 

@@ -18,7 +18,8 @@ impl Node {
     pub async fn record_secrets(&self) {
         let settings = self.live.load().settings.clone();
         self.config.secret_record.add(&settings, &self.acl.default_passwords());
-        // Only a node with sentinels has copies to compare with the environment.
+        self.config.secret_record.set_declared(self.acl.declared_lines());
+        // Only a node with sentinels has copies to compare with its configuration.
         if self.role.load().is_managed()
             && let Some(text) = self.config.secret_record.take_unsaved()
         {

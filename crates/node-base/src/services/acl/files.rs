@@ -31,11 +31,11 @@ pub(super) fn base_default_user(registry: &Registry, settings: &Settings) -> Use
     with_password(registry, User::unlimited(registry), settings)
 }
 
-/// Loads the users at startup.
+/// Loads the users that the configuration declares.
 ///
 /// # Errors
 /// If a rule is invalid or the file cannot be read.
-pub(super) fn load_initial(registry: &Registry, settings: &Settings) -> anyhow::Result<Users> {
+pub(super) fn load_declared(registry: &Registry, settings: &Settings) -> anyhow::Result<Users> {
     let lines: Vec<_> = settings.user.bytes().collect();
     if !settings.aclfile.is_empty() {
         anyhow::ensure!(
@@ -48,16 +48,17 @@ pub(super) fn load_initial(registry: &Registry, settings: &Settings) -> anyhow::
         });
     }
     let default = base_default_user(registry, settings);
-    let users = Users::from_rules(registry, defaults(settings), default, split_user_lines(&lines))
+    Users::from_rules(registry, defaults(settings), default, split_user_lines(&lines))
         .map_err(UsersError::redacted)
-        .context("Error loading the users of the configuration")?;
-    for (name, user) in users.iter() {
-        if !user.is_enabled() {
-            let name = String::from_utf8_lossy(name);
-            tracing::info!("The user '{name}' is disabled: its rules do not include 'on'");
-        }
+        .context("Error loading the users of the configuration")
+}
+
+/// Points out `user` lines that lack `on`, which is easily forgotten.
+pub(super) fn log_disabled(users: &Users) {
+    for (name, _) in users.iter().filter(|(_, user)| !user.is_enabled()) {
+        let name = String::from_utf8_lossy(name);
+        tracing::info!("The user '{name}' is disabled: its rules do not include 'on'");
     }
-    Ok(users)
 }
 
 /// The users of `aclfile`.
@@ -124,7 +125,7 @@ pub fn cache_path(settings: &Settings) -> PathBuf {
 }
 
 /// Loads the cluster users cached by an earlier run, if any.
-pub(super) fn load_cached(registry: &Registry, settings: &Settings) -> Option<Users> {
+pub fn load_cached(registry: &Registry, settings: &Settings) -> Option<Users> {
     let text = key_store().read(&cache_path(settings)).ok()?;
     Some(parse_cluster_users(registry, settings, &text))
 }

@@ -6,6 +6,7 @@
 //!
 //! **Invariant:** a command that had to wait runs with the permissions in effect when it executes.
 
+pub mod declared;
 pub mod draft;
 pub mod files;
 mod http_login;
@@ -25,6 +26,7 @@ use slotward_config::{Config, Settings};
 
 use crate::services::clients::{Client, Clients};
 
+use declared::DeclaredUsers;
 use draft::Changes;
 pub use files::lines;
 pub use http_login::HttpLogin;
@@ -139,6 +141,7 @@ pub struct Acl {
     /// ID of the client that requested the pending cluster-wide change.
     pub requester: AtomicU64,
     pending_password: Mutex<Option<requirepass::PendingPassword>>,
+    declared: Mutex<DeclaredUsers>,
     /// Whether `requirepass` came from the environment. It then overrides the users' files.
     has_external_password: bool,
     /// The cluster's users as text, if they have rules for commands that this node does not know.
@@ -153,21 +156,21 @@ impl Acl {
         let cached = has_sentinels.then(|| files::load_cached(registry, settings)).flatten();
         let pending_password =
             cached.as_ref().and_then(|_| requirepass::PendingPassword::read(settings));
-        let users = match cached {
-            Some(mut users) => {
-                pending_password
-                    .iter()
-                    .for_each(|pending_password| pending_password.apply(registry, &mut users));
-                users
+        let mut users = files::load_declared(registry, settings)?;
+        let mut declared = DeclaredUsers::new(&users);
+        if let Some(mut cached) = cached {
+            pending_password.iter().for_each(|pending| pending.apply(registry, &mut cached));
+            declared.find_edits(registry, settings, &users, external_password.is_some(), &cached);
+            declared.apply_edits(registry, &mut cached);
+            users = cached;
+        } else {
+            if let Some(password) = &external_password {
+                users.require_default_password(registry, password);
             }
-            None => {
-                let mut users = files::load_initial(registry, settings)?;
-                if let Some(password) = &external_password {
-                    users.require_default_password(registry, password);
-                }
-                users
+            if settings.aclfile.is_empty() {
+                files::log_disabled(&users);
             }
-        };
+        }
         let accounts: BTreeMap<Box<[u8]>, Arc<Account>> = users
             .into_iter()
             .map(|(name, user)| (name.clone(), Account::new(&name, user)))
@@ -186,6 +189,7 @@ impl Acl {
             version: AtomicU64::new(0),
             requester: AtomicU64::new(0),
             pending_password: Mutex::new(pending_password),
+            declared: Mutex::new(declared),
             has_external_password: external_password.is_some(),
             unknown_rules: Mutex::default(),
         })

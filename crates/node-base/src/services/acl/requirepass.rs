@@ -86,13 +86,18 @@ impl Acl {
     }
 
     /// Applies the pending password on top of the cluster's users, unless the cluster already has
-    /// this password or a newer one.
+    /// this password or a newer one. Then applies the pending edits of the declared users.
     pub fn merge_pending(
         &self,
         registry: &Registry,
         settings: &Settings,
         cluster_users: &mut Users,
     ) {
+        self.merge_password(registry, settings, cluster_users);
+        self.declared.lock().apply_edits(registry, cluster_users);
+    }
+
+    fn merge_password(&self, registry: &Registry, settings: &Settings, cluster_users: &mut Users) {
         let rules = cluster_users.get(DEFAULT_USER).map(password_rules).unwrap_or_default();
         if let Some(pending) = self
             .pending_password
