@@ -2,15 +2,19 @@
 //!
 //! A user can have several passwords. The first run adds the new one everywhere, then switches
 //! nodes and sentinels that authenticate as this user over to it. `--end-old` removes all other
-//! passwords. Each step is idempotent, so a rerun completes an interrupted run.
+//! passwords. Sentinels that accept the same password change with the nodes. Each step is
+//! idempotent, so a rerun completes an interrupted run.
 
+mod sentinels;
+
+use std::collections::BTreeSet;
 use std::io::{self, BufRead, IsTerminal, Write};
-use std::process::{Command, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use clap::Args;
+use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 use sha2::{Digest, Sha256};
 use slotward_admin_client::access::Access;
 use slotward_admin_client::client::{Client, ClientError, any_bytes};
@@ -51,7 +55,7 @@ pub struct Password {
     /// Timeout in seconds
     #[arg(long, default_value_t = 60)]
     timeout_s: u64,
-    /// Whether a controller manages the nodes' files.
+    /// Whether a controller manages the nodes' files and the sentinels' passwords.
     #[arg(skip)]
     skips_files: bool,
 }
@@ -114,6 +118,12 @@ fn rotate(access: &Access, options: &Password) -> anyhow::Result<()> {
             region.peer_name, options.name
         ));
     }
+    let sentinels = sentinel_addresses(options, &report, &nodes);
+    let mut shared = rotation.passwords(&mut first)?;
+    // In a rerun, the nodes may have forgotten a password that a sentinel still accepts.
+    shared.extend(access.credentials().1.filter(|_| is_own && options.end_old).map(digest));
+    let rotate_sentinels =
+        || rotation.rotate_sentinels(&sentinels, &options.sentinels, &shared, options.end_old);
     if !options.end_old {
         if report.has_sentinels()
             && report.slots_assigned == 0
@@ -123,15 +133,52 @@ fn rotate(access: &Access, options: &Password) -> anyhow::Result<()> {
                 "If the sentinels log in as this user, update their auth-pass with --sentinels",
             );
         }
+        for failure in rotate_sentinels() {
+            rotation.progress.note(&format!("Warning: the sentinel {failure} is unchanged"));
+        }
         return rotation.begin(&nodes, &options.sentinels);
     }
-    let sentinels = report.sentinels.iter().filter(|one| one.down).map(|one| &one.address);
-    for address in report.dead_nodes().map(|node| &node.address).chain(sentinels) {
+    let down = report.sentinels.iter().filter(|one| one.down).map(|one| &one.address);
+    for address in report.dead_nodes().map(|node| &node.address).chain(down) {
         rotation.progress.note(&format!(
             "Warning: the old cluster key stays valid until {address} returns or is removed"
         ));
     }
-    rotation.revoke_old(&nodes)
+    rotation.check_begun(&nodes)?;
+    // The sentinels go first: only the nodes' old passwords show that they are shared.
+    let failures = rotate_sentinels();
+    rotation.revoke_old(&nodes)?;
+    ensure!(
+        failures.is_empty(),
+        "the nodes refuse the old password, but these sentinels may still accept it: {}. Run this \
+         command again when they are reachable, or remove them",
+        failures.join(", ")
+    );
+    rotation.progress.finish(&format!("'{}' has one password.", options.name));
+    Ok(())
+}
+
+/// The sentinels that have users of their own. An embedded one has its node's address.
+fn sentinel_addresses(options: &Password, report: &Report, nodes: &[String]) -> BTreeSet<String> {
+    if options.skips_files {
+        return BTreeSet::new();
+    }
+    let is_node = |address: &String| {
+        nodes.contains(address) || report.nodes().any(|node| node.address == *address)
+    };
+    let mut addresses = BTreeSet::from_iter(options.sentinels.addresses().iter().cloned());
+    // A complete list may name the same sentinels differently, as behind NAT.
+    if addresses.len() < report.sentinels.len() {
+        addresses.extend(report.sentinels.iter().map(|one| one.address.clone()));
+    }
+    addresses.retain(|address| !is_node(address));
+    addresses
+}
+
+/// A password's digest, as nodes and sentinels report it.
+fn digest(password: &str) -> String {
+    let digest = Sha256::digest(slotward_config::bytes_of(password));
+    digest.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 /// Groups with common sentinels share their users from the first change on. That must not lock out a group's clients.
@@ -153,19 +200,17 @@ fn check_other_groups(access: &Access, report: &Report, nodes: &[String]) -> any
 /// Reads the new password from the terminal or a pipe.
 fn prompt_password() -> anyhow::Result<String> {
     let stdin = io::stdin();
-    let echo = |how: &str| {
-        // Without `stty` the password is echoed, which is better than failing.
-        let _seen = Command::new("stty").arg(how).stderr(Stdio::null()).status();
-    };
-    let is_terminal = stdin.is_terminal();
-    if is_terminal {
+    let terminal = stdin.is_terminal().then(|| tcgetattr(&stdin)).transpose()?;
+    if let Some(settings) = &terminal {
+        let mut silent = settings.clone();
+        silent.local_modes.remove(LocalModes::ECHO);
+        tcsetattr(&stdin, OptionalActions::Now, &silent).context("cannot turn off the echo")?;
         write!(io::stderr(), "New password: ")?;
-        echo("-echo");
     }
     let mut line = Vec::new();
     let read = stdin.lock().read_until(b'\n', &mut line);
-    if is_terminal {
-        echo("echo");
+    if let Some(settings) = &terminal {
+        tcsetattr(&stdin, OptionalActions::Now, settings)?;
         writeln!(io::stderr())?;
     }
     read.context("the password cannot be read")?;
@@ -220,7 +265,7 @@ impl Rotation<'_> {
         let add_rule = format!(">{}", self.new_password);
         for node in nodes {
             self.apply_until(node, &["ACL", "SETUSER", self.name, &add_rule], |client| {
-                Ok(self.passwords(client)?.contains(&self.digest()))
+                Ok(self.passwords(client)?.contains(&digest(self.new_password)))
             })?;
             self.progress.done(&format!("{node} accepts the new password"));
         }
@@ -271,11 +316,11 @@ impl Rotation<'_> {
         Ok(())
     }
 
-    fn revoke_old(&self, nodes: &[String]) -> anyhow::Result<()> {
+    fn check_begun(&self, nodes: &[String]) -> anyhow::Result<()> {
         for node in nodes {
             let mut client = self.access.connect(node)?;
             ensure!(
-                self.passwords(&mut client)?.contains(&self.digest()),
+                self.passwords(&mut client)?.contains(&digest(self.new_password)),
                 "{node} does not accept this password for '{}': run without --end-old first",
                 self.name
             );
@@ -286,17 +331,20 @@ impl Rotation<'_> {
             );
             self.progress.done(&format!("{node} has the new password"));
         }
+        Ok(())
+    }
+
+    fn revoke_old(&self, nodes: &[String]) -> anyhow::Result<()> {
         let password_rule = format!(">{}", self.new_password);
         for node in nodes {
             self.apply_until(
                 node,
                 &["ACL", "SETUSER", self.name, "resetpass", &password_rule],
-                |client| Ok(self.passwords(client)? == [self.digest()]),
+                |client| Ok(self.passwords(client)? == [digest(self.new_password)]),
             )?;
             self.save_files(node, &mut self.access.connect(node)?);
             self.progress.done(&format!("{node} accepts no other password"));
         }
-        self.progress.finish(&format!("'{}' has one password.", self.name));
         Ok(())
     }
 
@@ -339,12 +387,6 @@ impl Rotation<'_> {
         let field = pairs.find(|pair| pair[0].as_str() == Some(name));
         let all = field.and_then(|pair| pair[1].as_array()).unwrap_or_default();
         Ok(all.iter().filter_map(|one| one.as_str().map(str::to_owned)).collect())
-    }
-
-    /// The new password's digest, as nodes report it.
-    fn digest(&self) -> String {
-        let digest = Sha256::digest(slotward_config::bytes_of(self.new_password));
-        digest.iter().map(|byte| format!("{byte:02x}")).collect()
     }
 
     /// Saves a node's settings and users to its files, if it has any. Sentinels persist the shared

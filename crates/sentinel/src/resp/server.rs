@@ -24,6 +24,7 @@ use super::clients::Client;
 use super::commands::{self, Call, FollowUp, HandlerResult};
 use super::sentinel::NO_MAJORITY;
 use super::session::Session;
+use super::table::TABLE;
 use super::{translate, users, watched};
 use crate::config::SentinelConfig;
 use crate::control::{Control, PublishedEvent};
@@ -63,6 +64,8 @@ pub(crate) struct Server {
     pub(crate) watched: MonitoredGroups,
     /// The ACL users.
     users: Mutex<Arc<Users>>,
+    /// The setting `protected-mode`.
+    is_protected: bool,
     /// The audit log.
     pub(super) audit: Audit,
     /// Sets the log level.
@@ -99,7 +102,8 @@ impl Server {
         watched: MonitoredGroups,
     ) -> Result<Server, SentinelError> {
         let settings = config.settings.settings();
-        let users = users::from_config(&config.settings).map_err(SentinelError::Users)?;
+        let mut users = users::from_config(&config.settings).map_err(SentinelError::Users)?;
+        watched.with(|state| state.passwords.restore(&TABLE.registry, &mut users));
         let idle_timeout = Duration::from_secs(settings.timeout);
         Ok(Server {
             control,
@@ -113,6 +117,7 @@ impl Server {
             announce_to: config.announce_to.clone(),
             watched,
             users: Mutex::new(Arc::new(users)),
+            is_protected: settings.protected_mode,
             audit: Audit::default(),
             set_log_level: config.set_log_level,
             clients_max: config.clients_max,
@@ -265,6 +270,7 @@ enum Next {
 impl Connection {
     async fn run(server: Arc<Server>, wire: Wire, peer: SocketAddr) -> io::Result<()> {
         let over_tls = matches!(wire, Wire::Secured(_));
+        let is_trusted = wire.has_peer_certificate() || peer.ip().to_canonical().is_loopback();
         let (input, output) = tokio::io::split(wire);
         let session = Session {
             id: server.total_connections.fetch_add(1, Ordering::Relaxed) + 1,
@@ -277,6 +283,7 @@ impl Connection {
             },
             user: users::initial_user(&server),
             is_reserved: server.client_count() >= server.clients_max,
+            is_untrusted: server.is_protected && !is_trusted,
             ..Session::default()
         };
         let client = Client::new(&session);

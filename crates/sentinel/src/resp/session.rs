@@ -26,6 +26,8 @@ pub(crate) struct Session {
     pub(crate) user: Option<Box<[u8]>>,
     /// Whether the connection is beyond `maxclients`, and so may not subscribe.
     pub(crate) is_reserved: bool,
+    /// Whether protected mode applies: the client is on another host, and has no certificate.
+    pub(crate) is_untrusted: bool,
     /// `SUBSCRIBE`.
     pub(crate) channels: BTreeSet<Vec<u8>>,
     /// `PSUBSCRIBE`.
@@ -49,6 +51,15 @@ impl Session {
         let address = std::mem::take(&mut self.address);
         let viewpoint = std::mem::take(&mut self.viewpoint);
         let is_reserved = self.is_reserved;
-        *self = Session { id, address, viewpoint, user, is_reserved, ..Session::default() };
+        let is_untrusted = self.is_untrusted;
+        *self = Session {
+            id,
+            address,
+            viewpoint,
+            user,
+            is_reserved,
+            is_untrusted,
+            ..Session::default()
+        };
     }
 }

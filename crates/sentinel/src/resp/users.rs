@@ -1,13 +1,32 @@
 //! Authentication and permissions, using the rules of the `acl` crate.
 
 use slotward_acl::{AclRequest, DEFAULT_USER, Defaults, Denied, User, Users, is_valid_name};
-use slotward_commands::{ACL_CATEGORIES, CommandId, Secrets, category};
+use slotward_commands::{ACL_CATEGORIES, CommandId, Flags, Secrets, category};
 use slotward_config::Config;
 
 use super::commands::{Call, HandlerResult, printable};
 use super::server::Server;
 use super::session::Session;
 use super::table::{ADMIN, AUDITED, FAST, Row, TABLE};
+
+/// The subcommands of `SENTINEL` that protected mode permits: clients must find the master, and other
+/// sentinels must agree on its failure.
+const QUERIES: &[&str] = &[
+    "ckquorum",
+    "get-master-addr-by-name",
+    "help",
+    "is-master-down-by-addr",
+    "master",
+    "masters",
+    "myid",
+    "replicas",
+    "sentinels",
+    "slaves",
+    "slotward-history",
+    "slotward-status",
+];
+const PROTECTED_MODE_ERROR: &str = "DENIED Protected mode is on and no password is set, so only clients \
+    on this machine may run this command. Set requirepass, or protected-mode no where the network is trusted.";
 
 /// `ACL` and its subcommands.
 pub(super) static ACL: &[Row] = &[
@@ -76,6 +95,10 @@ pub(super) fn check(call: &Call<'_>, id: CommandId) -> HandlerResult {
     let Some((name, user)) = name.and_then(|name| Some((name, users.get(name)?))) else {
         return Err("NOAUTH Authentication required.".into());
     };
+    let is_open = user.is_nopass() && users.get(DEFAULT_USER).is_some_and(User::is_nopass);
+    if is_open && call.session.is_untrusted && is_protected(id) {
+        return Err(PROTECTED_MODE_ERROR.into());
+    }
     let request =
         AclRequest { registry: &TABLE.registry, id, argv: call.args, db: 0, databases: 1 };
     user.check(&request).map_err(|denied| match denied {
@@ -86,6 +109,13 @@ pub(super) fn check(call: &Call<'_>, id: CommandId) -> HandlerResult {
             format!("NOPERM User {name} has no permissions to run the '{command}' command")
         }
     })
+}
+
+/// Whether protected mode refuses this command. A published hello message can replace the master.
+fn is_protected(id: CommandId) -> bool {
+    let name = TABLE.registry.full_name(id);
+    let is_query = name.strip_prefix("sentinel|").is_some_and(|name| QUERIES.contains(&name));
+    name == "publish" || TABLE.registry.command(id).flags.contains(Flags::ADMIN) && !is_query
 }
 
 pub(super) fn auth(call: &mut Call<'_>) -> HandlerResult {

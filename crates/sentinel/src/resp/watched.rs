@@ -208,6 +208,7 @@ fn write_config(server: &Server) -> Result<(), String> {
         if !only_default {
             state.config.set_users(lines.collect());
         }
+        state.passwords.update(&users);
         state.save().map(|()| changed)
     });
     let changed = changed.map_err(|error| error.to_string())?;

@@ -1,6 +1,7 @@
 //! Persistence of watched groups.
 //!
 //! The file `watched` in `dir` holds the runtime state: epochs, votes, masters, replicas and peers.
+//! It also holds the hashes of changed passwords.
 //! The config file is rewritten only when a command changes it, so several sentinels can share one,
 //! and it can be read-only.
 
@@ -16,6 +17,7 @@ use slotward_config::{
 };
 use slotward_redis_sentinel::{Address, Monitor, PersistentState};
 
+use super::passwords::SavedPasswords;
 use crate::disk;
 
 pub(crate) const STATE_FILE: &str = "watched";
@@ -50,6 +52,8 @@ pub(super) struct StateFile {
     /// Sentinel may read later.
     #[serde(default)]
     pub(super) kept_out: BTreeSet<String>,
+    #[serde(default)]
+    pub(super) passwords: SavedPasswords,
 }
 
 impl Files {
@@ -67,6 +71,7 @@ impl Files {
         state: &PersistentState,
         lines: &SentinelLines,
         excluded: &BTreeSet<String>,
+        passwords: &SavedPasswords,
     ) -> io::Result<()> {
         let configured_address = |name: &String| {
             let monitor = lines.monitor(name)?;
@@ -77,6 +82,7 @@ impl Files {
             told: state.groups.keys().filter_map(configured_address).collect(),
             lines: self.config.is_none().then(|| lines.lines().to_vec()),
             kept_out: excluded.clone(),
+            passwords: passwords.changed(),
         };
         let bytes = serde_json::to_vec(&stored)?;
         if bytes != self.last_written {

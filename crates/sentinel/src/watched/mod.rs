@@ -6,6 +6,7 @@
 
 mod files;
 mod link;
+mod passwords;
 mod scripts;
 mod settings;
 
@@ -30,6 +31,7 @@ use files::Files;
 pub(crate) use files::SaveError;
 pub(crate) use files::{REDIS_CONFIG_FILE, STATE_FILE};
 use link::Login;
+use passwords::SavedPasswords;
 pub(crate) use scripts::Job;
 use scripts::Scripts;
 pub(crate) use settings::Defaults;
@@ -74,6 +76,8 @@ pub(crate) struct State {
     pub(crate) config: Config,
     /// Defaults for per-group settings.
     pub(crate) defaults: Defaults,
+    /// The passwords that outlast a restart.
+    pub(crate) passwords: SavedPasswords,
     /// Groups that clients have excluded from adoption.
     excluded: BTreeSet<String>,
     /// The default announced port.
@@ -97,6 +101,7 @@ impl MonitoredGroups {
         let state = State {
             monitor: Monitor::new(now(), me, epoch, seed),
             defaults: Defaults::default(),
+            passwords: stored.passwords,
             excluded: stored.kept_out,
             port,
             config,
@@ -332,7 +337,7 @@ impl State {
     /// Writes the state file.
     fn persist(&mut self) -> std::io::Result<()> {
         let lines = &self.config.settings().sentinel;
-        self.files.persist(&self.monitor.persistent_state(), lines, &self.excluded)
+        self.files.persist(&self.monitor.persistent_state(), lines, &self.excluded, &self.passwords)
     }
 
     /// Returns the users defined in included config files.
@@ -342,7 +347,9 @@ impl State {
 
     /// Rewrites the config file.
     pub(crate) fn save(&mut self) -> Result<(), SaveError> {
-        self.files.save(&mut self.config, &self.monitor)?;
-        self.persist().map_err(SaveError::from)
+        let saved = self.files.save(&mut self.config, &self.monitor);
+        // A read-only config file must not keep the passwords from being saved.
+        self.persist()?;
+        saved
     }
 }
