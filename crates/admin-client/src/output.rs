@@ -1,10 +1,34 @@
-//! Prints results, warnings and errors.
+//! Prints results, warnings and errors. They may quote names that a server's clients have chosen, so
+//! control characters are escaped before they reach the terminal.
 
 use std::io::Write;
 use std::process::ExitCode;
 
+/// Escapes control characters, in a form that is also valid inside a JSON string.
+pub fn escape_line(text: &str) -> String {
+    let mut escaped = String::with_capacity(text.len());
+    for c in text.chars() {
+        if c.is_control() && c != '\t' {
+            escaped += &format!("\\u{:04x}", u32::from(c));
+        } else {
+            escaped.push(c);
+        }
+    }
+    escaped
+}
+
+/// Like [`escape_line`], but keeps the line breaks.
+pub fn escape_lines(text: &str) -> String {
+    text.split('\n').map(escape_line).collect::<Vec<_>>().join("\n")
+}
+
 /// Prints a line.
 pub fn print_line(text: &str) -> anyhow::Result<()> {
+    print_styled(&escape_lines(text))
+}
+
+/// Prints a line with colours. The caller escapes what it quotes.
+pub fn print_styled(text: &str) -> anyhow::Result<()> {
     // A closed pipe (`| head`) is not an error.
     let _ = writeln!(std::io::stdout(), "{text}");
     Ok(())
@@ -18,18 +42,18 @@ pub fn report(line: &str) {
 /// Prints a line that is not part of the result.
 pub fn note(text: &str) {
     // A closed stderr is not an error.
-    let _ = writeln!(std::io::stderr(), "{text}");
+    let _ = writeln!(std::io::stderr(), "{}", escape_lines(text));
 }
 
 /// Prints a warning to stderr.
 pub fn warn(text: &str) {
-    let _ignored = writeln!(std::io::stderr(), "Warning: {text}");
+    note(&format!("Warning: {text}"));
 }
 
 /// Prints the error, if any.
 pub fn exit_code(outcome: anyhow::Result<()>) -> ExitCode {
     let Err(error) = outcome else { return ExitCode::SUCCESS };
-    let _ = writeln!(std::io::stderr(), "Error: {error:#}");
+    note(&format!("Error: {error:#}"));
     ExitCode::FAILURE
 }
 

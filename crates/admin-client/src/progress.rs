@@ -1,6 +1,6 @@
 //! Progress: a bar on a terminal, plain lines elsewhere.
 
-use std::io::{IsTerminal, Write};
+use std::io::IsTerminal;
 use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressStyle};
@@ -33,7 +33,7 @@ impl Progress {
     /// Shows what is being waited for.
     pub fn waiting(&self, what: &str) {
         match &self.bar {
-            Some(bar) => bar.set_message(what.to_owned()),
+            Some(bar) => bar.set_message(crate::output::escape_line(what)),
             None => self.print_once(what),
         }
     }
@@ -42,7 +42,7 @@ impl Progress {
     pub fn done(&self, what: &str) {
         match &self.bar {
             Some(bar) => {
-                bar.set_message(what.to_owned());
+                bar.set_message(crate::output::escape_line(what));
                 bar.inc(1);
             }
             None => self.print_once(what),
@@ -60,7 +60,7 @@ impl Progress {
     /// Prints a message that stays on the screen.
     pub fn note(&self, text: &str) {
         match &self.bar {
-            Some(bar) => bar.println(text),
+            Some(bar) => bar.println(crate::output::escape_lines(text)),
             None => line(text),
         }
     }
@@ -84,5 +84,5 @@ impl Progress {
 
 /// Prints a line to stderr.
 pub fn line(text: &str) {
-    let _ = writeln!(std::io::stderr(), "{text}");
+    crate::output::note(text);
 }

@@ -13,7 +13,7 @@ use jiff::Timestamp;
 use serde::Deserialize;
 use serde_json::Value;
 use slotward_admin_client::access::Access;
-use slotward_admin_client::output::print_line;
+use slotward_admin_client::output::{escape_line, print_line};
 
 use super::CALL_TIMEOUT;
 use super::status::{SentinelOptions, Source};
@@ -190,10 +190,10 @@ impl Printer {
         let is_same_incident = (0..INCIDENT_GAP.as_millis() as i64).contains(&gap);
         let gap = if is_same_incident { format!("+{gap} ms") } else { String::new() };
         self.last_ms = event.at_ms;
-        let shard = event.shard.as_deref().unwrap_or("");
-        write!(text, "{time} {gap:>9}  {shard:10} {}", event.text)?;
+        let shard = escape_line(event.shard.as_deref().unwrap_or(""));
+        write!(text, "{time} {gap:>9}  {shard:10} {}", escape_line(&event.text))?;
         if let Some(by) = &event.by {
-            write!(text, " (by {by})")?;
+            write!(text, " (by {})", escape_line(by))?;
         }
         writeln!(text)?;
         Ok(())

@@ -15,7 +15,7 @@ use std::io::IsTerminal;
 
 use serde::Serialize;
 use slotward_admin_client::access::Access;
-use slotward_admin_client::output::print_line;
+use slotward_admin_client::output::{escape_line, escape_lines, print_line, print_styled};
 
 pub use self::facts::Facts;
 pub(crate) use self::members::members;
@@ -50,7 +50,7 @@ pub fn print_findings(facts: &Facts, as_json: bool) -> anyhow::Result<usize> {
         let report = Report { nodes: facts.nodes.len(), serious, findings: &findings };
         print_line(&serde_json::to_string(&report)?)?;
     } else {
-        print_line(&render_findings(
+        print_styled(&render_findings(
             facts.nodes.len(),
             &findings,
             std::io::stdout().is_terminal(),
@@ -72,17 +72,17 @@ fn render_findings(nodes: usize, findings: &[Finding], in_colour: bool) -> Strin
             Level::Hint => ("HINT   ", "\x1b[1;36m"),
         };
         let (colour, end) = if in_colour { (colour, "\x1b[0m") } else { ("", "") };
-        let _infallible = writeln!(out, "{colour}{name}{end}  {}", finding.what);
+        let _infallible = writeln!(out, "{colour}{name}{end}  {}", escape_line(&finding.what));
         if !finding.nodes.is_empty() {
             let shown = finding.nodes.iter().take(NODES_SHOWN).map(String::as_str);
-            let shown = shown.collect::<Vec<_>>().join(" ");
+            let shown = escape_line(&shown.collect::<Vec<_>>().join(" "));
             let more = match finding.nodes.len().saturating_sub(NODES_SHOWN) {
                 0 => String::new(),
                 more => format!(" and {more} more"),
             };
             let _infallible = writeln!(out, "         on {shown}{more}");
         }
-        let _infallible = writeln!(out, "         {}\n", finding.advice);
+        let _infallible = writeln!(out, "         {}\n", escape_lines(&finding.advice));
     }
     let count = |level| findings.iter().filter(|finding| finding.level == level).count();
     let [serious, warnings, hints] = [Level::Serious, Level::Warning, Level::Hint].map(count);

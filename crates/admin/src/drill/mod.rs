@@ -24,7 +24,7 @@ use clap::{Args, ValueEnum};
 use serde::Serialize;
 use slotward_admin_client::access::Access;
 use slotward_admin_client::client::any_bytes;
-use slotward_admin_client::output::print_line;
+use slotward_admin_client::output::{print_line, print_styled};
 use slotward_admin_client::progress::Progress;
 use slotward_admin_cluster::status::{Report, SentinelOptions, ShardReport};
 use slotward_types::Slot;
@@ -196,7 +196,7 @@ fn drill(access: &Access, options: &Options) -> anyhow::Result<bool> {
         print_line(&serde_json::to_string_pretty(&summary)?)?;
     } else {
         progress.finish("");
-        print_line(&render::summary(&summary))?;
+        print_styled(&render::summary(&summary))?;
     }
     Ok(passed)
 }

@@ -2,12 +2,13 @@
 //! however `top` exits.
 
 use std::io::Write;
-use std::process::{Command, Stdio};
 use std::sync::mpsc::{Receiver, sync_channel};
 use std::thread;
 
 use anyhow::Context;
 use console::{Key, Term, truncate_str};
+use rustix::termios::{OptionalActions, Termios, tcgetattr, tcsetattr};
+use slotward_admin_client::output::escape_line;
 use tokio::signal::unix::{SignalKind, signal};
 
 /// Switches to the alternate screen and hides the cursor.
@@ -22,19 +23,17 @@ pub(super) struct Screen {
 
 /// Saved terminal settings. Reading a key changes them, and a signal may end the process meanwhile.
 #[derive(Clone)]
-struct Settings(String);
+struct Settings(Termios);
 
 impl Settings {
     fn save() -> anyhow::Result<Settings> {
-        let saved = Command::new("stty").arg("-g").stdin(Stdio::inherit()).output();
-        let saved = saved.context("cannot read the terminal settings with stty")?;
-        Ok(Settings(String::from_utf8_lossy(&saved.stdout).trim().to_owned()))
+        Ok(Settings(tcgetattr(std::io::stdin()).context("cannot read the terminal settings")?))
     }
 
     fn restore(&self) {
         let _ = write!(std::io::stdout(), "{LEAVE}");
         let _ = std::io::stdout().flush();
-        let _ = Command::new("stty").arg(&self.0).stdin(Stdio::inherit()).status();
+        let _ = tcsetattr(std::io::stdin(), OptionalActions::Now, &self.0);
     }
 }
 
@@ -58,7 +57,8 @@ impl Screen {
         let (height, width) = self.term.size();
         let mut text = "\x1b[H".to_owned();
         for (index, line) in lines.iter().take(height.into()).enumerate() {
-            let line = truncate_str(line, width.into(), "…");
+            let line = escape_line(line);
+            let line = truncate_str(&line, width.into(), "…");
             let (mark, end) = if marked == Some(index) { ("\x1b[7m", "\x1b[0m") } else { ("", "") };
             let newline = if index == 0 { "" } else { "\r\n" };
             text += &format!("{newline}{mark}{line}{end}\x1b[K");

@@ -47,6 +47,22 @@ where
     }
 }
 
+/// Writes a field of the human-readable format. Messages quote clients and scripts, which must not be
+/// able to start a line or to control a terminal.
+pub(super) fn write_legacy_field(
+    writer: &mut Writer<'_>,
+    field: &Field,
+    value: &dyn fmt::Debug,
+) -> fmt::Result {
+    if field.name() != "message" {
+        write!(writer, "{field}=")?;
+    }
+    format!("{value:?}").chars().try_for_each(|c| match c.is_control() && c != '\t' {
+        true => write!(writer, "{}", c.escape_default()),
+        false => writer.write_char(c),
+    })
+}
+
 /// The fields of an event in their order.
 #[derive(Debug, Default)]
 struct Fields(Vec<(String, Value)>);
@@ -132,6 +148,12 @@ fn format_line(line: &[(String, Value)], format: LogFormat) -> String {
     }
     if format == LogFormat::Json {
         text.push('}');
+    }
+    // JSON permits these control characters in a string, but terminals obey them.
+    for c in '\u{7f}'..='\u{9f}' {
+        if text.contains(c) {
+            text = text.replace(c, &format!("\\u{:04x}", u32::from(c)));
+        }
     }
     text
 }

@@ -16,7 +16,9 @@ use slotward_system::LogContext;
 use tokio::signal::unix::{SignalKind, signal};
 use tracing::level_filters::LevelFilter;
 use tracing_subscriber::Layer;
+use tracing_subscriber::field::MakeExt;
 use tracing_subscriber::filter::Targets;
+use tracing_subscriber::fmt::format::debug_fn;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::reload;
 
@@ -69,7 +71,9 @@ pub(crate) fn init(settings: &Settings) -> anyhow::Result<()> {
     let context = LogContext { node: Some(own_address(settings)), ..LogContext::default() };
     slotward_system::set_log_context(context);
     let legacy = tracing_subscriber::fmt::format().with_target(false);
-    let lines = tracing_subscriber::fmt::layer().event_format(LineFormatter { legacy });
+    let fields = debug_fn(lines::write_legacy_field).delimited(" ");
+    let lines =
+        tracing_subscriber::fmt::layer().fmt_fields(fields).event_format(LineFormatter { legacy });
     let queue = if settings.logfile.is_empty() {
         LogQueue::start(io::stdout())?
     } else {
