@@ -55,10 +55,6 @@ if [ "$serves" = yes ]; then
         SLOTWARD_HTTP_PORT=9121
         export SLOTWARD_HTTP_PORT
     fi
-    # Keep data files private, unless a custom umask is set.
-    if [ "$(umask)" = 0022 ]; then
-        umask 0077
-    fi
     if [ "$(id -u)" = 0 ]; then
         find . \! -user redis -exec chown redis:redis '{}' +
         exec setpriv --reuid=redis --regid=redis --clear-groups -- "$@"

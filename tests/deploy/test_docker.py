@@ -153,7 +153,8 @@ def test_the_entrypoint_takes_the_official_images_arguments(image, arguments, ca
     got, how = image(*arguments)
     assert got == called
     user, umask, protected, _ = how.split()
-    assert umask == "0077" and protected == "no"
+    assert umask == "0022", "the binary restricts it"
+    assert protected == "no"
     if SERVER_USER:
         assert user == SERVER_USER
 

@@ -113,6 +113,10 @@ fn main() -> ExitCode {
         .get(1)
         .and_then(|word| word.to_str())
         .filter(|_| arguments.get(2).is_none_or(|word| word != "--"));
+    // Man pages are the only files that are meant for every account.
+    if subcommand != Some("man-pages") {
+        slotward_system::restrict_umask();
+    }
     match (name, subcommand) {
         ("redis-server" | "valkey-server", _) => start::run(Role::Server, &arguments[1..]),
         ("redis-sentinel" | "valkey-sentinel", _) => start::run(Role::Sentinel, &arguments[1..]),

@@ -12,6 +12,7 @@ mod descriptors;
 mod directory;
 mod keepalive;
 mod log;
+mod permissions;
 mod pid_file;
 mod random;
 mod replace;
@@ -25,6 +26,7 @@ pub use descriptors::{
 pub use directory::Directory;
 pub use keepalive::set_keepalive;
 pub use log::{LogContext, LogFormat, log_context, log_format, set_log_context, set_log_format};
+pub use permissions::{restrict_if_public, restrict_umask};
 pub use pid_file::PidFile;
 pub use random::{fill_random, random_bytes};
 pub use replace::{

@@ -1,7 +1,8 @@
 //! The pid file.
 
-use std::fs;
+use std::fs::{self, Permissions};
 use std::io;
+use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 
 /// A file with the process ID, removed on clean shutdown.
@@ -18,6 +19,11 @@ impl PidFile {
             return Ok(None);
         }
         fs::write(path, format!("{}\n", std::process::id()))?;
+        // Supervisors may run as another user. The path may also name a device, or a file that
+        // belongs to someone else.
+        if fs::metadata(path)?.is_file() {
+            let _not_permitted = fs::set_permissions(path, Permissions::from_mode(0o644));
+        }
         // The working directory may change.
         Ok(Some(PidFile(std::path::absolute(path)?)))
     }
