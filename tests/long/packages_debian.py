@@ -135,6 +135,7 @@ def test_an_upgrade_hands_the_master_over_first(packages, tmp_path, kind):
 
         master = "redis-cli -p 26379 sentinel get-master-addr-by-name mymaster"
         eventually(lambda: "6379" in debian.run(master), "the sentinel to know its master")
+        debian.run("mkdir /tmp/replica")
         debian.run(REPLICA)
         eventually(lambda: "state=online" in replication(), "a replica that follows")
         debian.run("redis-cli set greeting hello")

@@ -55,13 +55,15 @@ fn try_run(role: Role, arguments: &[String]) -> anyhow::Result<()> {
             (role, config, file.unwrap_or_default())
         }
     };
+    // Before detaching, so that the caller sees the error.
+    let config = prepare_directory(role, config)?;
     if config.settings().daemonize {
         return daemonize(role, arguments);
     }
     log::handle_sighup()?;
     // Make the path absolute before the process changes to its data directory.
     let file = fs::canonicalize(&file).map_or(file, |path| path.display().to_string());
-    let config = resolve_gateways(prepare_directory(role, config)?)?;
+    let config = resolve_gateways(config)?;
     let settings = Arc::clone(config.settings());
     log::init(&settings)?;
     // Restrict the config file's permissions: version 0.2 wrote passwords to it without doing so.
@@ -165,7 +167,7 @@ fn help(role: Role) -> String {
              perform failover. They hold no keys. Run three, each with its own directory. A sentinel\n\
              listens on port 26379, and for gRPC on that port plus 1000. See docs/operate/sentinel.md.",
             "  slotward sentinel sentinel.conf\n\
-             \x20 slotward sentinel --dir data --peers 10.0.0.1:26379 10.0.0.2:26379 10.0.0.3:26379",
+             \x20 slotward sentinel --dir /data --peers 10.0.0.1:26379 10.0.0.2:26379 10.0.0.3:26379",
         ),
     };
     format!(
@@ -251,7 +253,13 @@ fn read_file(path: &str) -> Result<Vec<u8>, String> {
 fn prepare_directory(role: Role, mut config: Config) -> anyhow::Result<Config> {
     let dir = config.settings().dir.clone();
     let dir_error = || format!("the directory '{dir}' (option 'dir') cannot be used");
-    fs::create_dir_all(&dir).with_context(dir_error)?;
+    // Creating it would hide a missing volume, and the process would start without its data.
+    if !fs::exists(&dir).with_context(dir_error)? {
+        bail!(
+            "the directory '{dir}' (option 'dir') does not exist. Mount its volume, or for a first \
+             start, create it"
+        );
+    }
     let absolute = fs::canonicalize(&dir).with_context(dir_error)?;
     if role == Role::Sentinel || writes_to_dir(config.settings()) {
         let probe = absolute.join(format!(".writable-{}", std::process::id()));

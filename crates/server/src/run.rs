@@ -1,6 +1,5 @@
 //! A data node's lifecycle, from startup to shutdown.
 
-use std::fs;
 use std::net::TcpListener;
 use std::path::Path;
 use std::sync::Arc;
@@ -211,9 +210,7 @@ fn enter_data_dir(
     host: &Host,
 ) -> anyhow::Result<(Option<SentinelGroup>, ExternalSecrets)> {
     let dir = &config.settings().dir;
-    fs::create_dir_all(dir)
-        .and_then(|()| std::env::set_current_dir(dir))
-        .with_context(|| format!("Can't chdir to '{dir}'"))?;
+    std::env::set_current_dir(dir).with_context(|| format!("Can't chdir to '{dir}'"))?;
     // Make the path absolute: after the chdir, a relative one would resolve differently.
     let dir = std::env::current_dir().context("cannot determine the working directory")?;
     config.force_set("dir", &dir.to_string_lossy()).map_err(anyhow::Error::msg)?;

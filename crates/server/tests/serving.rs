@@ -22,6 +22,7 @@ impl Server {
         // Use a fresh directory: a node loads any data it finds.
         let name = format!("slotward-{}-{number}", std::process::id());
         let directory = std::env::temp_dir().join(name);
+        std::fs::create_dir_all(&directory).expect("a temporary directory");
         let path = directory.join("socket");
         let mut arguments: Vec<String> = ["--port", "0", "--io-threads", "2", "--dir"]
             .into_iter()
