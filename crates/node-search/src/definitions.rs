@@ -10,6 +10,7 @@ use slotward_json::Path;
 use slotward_keyspace::DbIndex;
 use slotward_node::cluster::control::{self, ClusterChange, update_shared_state};
 use slotward_node::execution::call::{CommandResult, NodeCall};
+use slotward_node_base::services::clients::mark;
 use slotward_resp::{Args, OwnedArgs};
 use slotward_search::{Definition, Field, KeyType, SearchError};
 use slotward_topology::SharedStateKind;
@@ -221,6 +222,27 @@ pub(super) fn drop_if_exists(call: &mut NodeCall<'_>) -> CommandResult {
     }
     call.reply.ok();
     Ok(())
+}
+
+/// `FT.DROPINDEX` in an AOF or a master's stream. `DD` needs a complete index, so it is left out.
+pub(super) fn replay_drop_index(call: &mut NodeCall<'_>) -> Option<CommandResult> {
+    (call.argv.len() == 2).then(|| replay_drop_if_exists(call))?
+}
+
+/// Likewise for `FT.DROP`.
+pub(super) fn replay_drop(call: &mut NodeCall<'_>) -> Option<CommandResult> {
+    (call.argv.len() == 3 && call.is_word(2, "KEEPDOCS")).then(|| replay_drop_if_exists(call))?
+}
+
+/// Likewise for `FT._DROPIFX`, which RediSearch logs beside the deletions of the documents.
+/// Returns `None` for a client.
+pub(super) fn replay_drop_if_exists(call: &mut NodeCall<'_>) -> Option<CommandResult> {
+    if !call.conn.client.has_flag(mark::MASTER) {
+        return None;
+    }
+    // The name may be an alias.
+    let index = call.node.search.find(call.arg(1));
+    Some(index.map_or(Ok(()), |index| change(call, &Change::Remove(&index.name))))
 }
 
 /// `FT._LIST`

@@ -148,7 +148,9 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
             &[INDEX, Arg::word("delete-docs", "DD").optional()],
             "Removes an index; with DD, also deletes its documents.",
         ),
-        Handler::Async(|call| Box::pin(definitions::drop_index(call))),
+        Handler::ImmediateOrAsync(definitions::replay_drop_index, |call| {
+            Box::pin(definitions::drop_index(call))
+        }),
     ),
     NodeCommand::new(
         command(
@@ -158,7 +160,9 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
             &[INDEX, Arg::word("keep-docs", "KEEPDOCS").optional()],
             "Removes an index, and its documents unless KEEPDOCS is given.",
         ),
-        Handler::Async(|call| Box::pin(definitions::drop_with_documents(call))),
+        Handler::ImmediateOrAsync(definitions::replay_drop, |call| {
+            Box::pin(definitions::drop_with_documents(call))
+        }),
     ),
     NodeCommand::new(
         command(
@@ -168,7 +172,9 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
             &[INDEX, Arg::word("keep-docs", "KEEPDOCS").optional()],
             "Like FT.DROP, but succeeds if the index does not exist.",
         ),
-        Handler::Async(|call| Box::pin(definitions::drop_with_documents_if_exists(call))),
+        Handler::ImmediateOrAsync(definitions::replay_drop_if_exists, |call| {
+            Box::pin(definitions::drop_with_documents_if_exists(call))
+        }),
     ),
     NodeCommand::new(
         command("ft._dropindexifx", -2, Flags::WRITE, &[INDEX], "Removes an index if it exists."),

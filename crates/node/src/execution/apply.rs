@@ -12,7 +12,7 @@ use std::sync::atomic::Ordering;
 use std::task::Waker;
 
 use slotward_commands::{
-    Call, CmdError, CommandId, CommandLookup, EventClass, Fieldsets, KeyShape,
+    Call, CmdError, CommandId, CommandLookup, EventClass, Fieldsets, Flags, KeyShape,
 };
 use slotward_keyspace::{Db, DbIndex, ExpiryPolicy, Key, Keyspace, Locked};
 use slotward_node_base::platform::clock::{self, Ticks};
@@ -114,6 +114,11 @@ impl ApplyError {
         }
         Ok(())
     }
+}
+
+/// The error for a write that masters log only as its effects. Skipping it would lose them.
+fn needs_client() -> CommandResult {
+    Err(CmdError::text("ERR only a client can run it in this form. Log its effects instead"))
 }
 
 fn lock_requirements(node: &Node, commands: &[(DbIndex, Args<'_>)]) -> LockRequirements {
@@ -565,7 +570,17 @@ impl<'w> Applier<'w> {
                 modules.run(self.worker, id, db, argv, locked, &mut self.scratch.effects)
             }
             Exec::Script(_) => Err(CmdError::text("ERR a master's scripts are not run here")),
-            // Async commands affect only the node, not its data.
+            // Nothing can wait here, so a write is applied at once or fails.
+            Exec::Node(Handler::ImmediateOrAsync(run, _)) if info.flags.contains(Flags::WRITE) => {
+                self.run_node_command(
+                    |call| run(call).unwrap_or_else(needs_client),
+                    db,
+                    argv,
+                    locked,
+                )
+            }
+            Exec::Node(Handler::Async(_)) if info.flags.contains(Flags::WRITE) => needs_client(),
+            // The other async commands affect only the node, not its data.
             Exec::Node(Handler::Async(_) | Handler::ImmediateOrAsync(..) | Handler::Script(_))
             | Exec::Container => Ok(()),
         };
@@ -653,7 +668,7 @@ impl<'w> Applier<'w> {
 
     fn run_node_command(
         &mut self,
-        run: fn(&mut NodeCall<'_>) -> CommandResult,
+        run: impl FnOnce(&mut NodeCall<'_>) -> CommandResult,
         db: DbIndex,
         argv: Args<'_>,
         locked: &mut Locked<'static>,
