@@ -8,7 +8,7 @@ use slotward_types::{Epoch, Incarnation, NodeId, ReplId, ReplOffset};
 
 use crate::history::Resume;
 use crate::payload::Framing;
-use crate::peer::{CAPA_COPY, CAPA_SLOTWARD, CAPA_UNENCRYPTED};
+use crate::peer::{CAPA_COPY, CAPA_RETURNING, CAPA_SLOTWARD, CAPA_UNENCRYPTED};
 
 /// The identity of a managed shard's member on the replication link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -60,6 +60,8 @@ pub struct HandshakeParams {
     pub hides_from_sentinels: bool,
     /// A node that does not encrypt its files.
     pub is_unencrypted: bool,
+    /// A replica that holds keys from an earlier link to this address.
+    pub is_returning: bool,
 }
 
 /// The Valkey version we announce. Valkey aborts the sync if the data has hash field TTLs and the
@@ -162,6 +164,9 @@ impl Handshake {
         }
         if params.is_unencrypted {
             capabilities.extend([b"capa".as_slice(), CAPA_UNENCRYPTED]);
+        }
+        if params.is_returning {
+            capabilities.extend([b"capa".as_slice(), CAPA_RETURNING]);
         }
         send(ExpectedReply::Any, &capabilities);
         send(ExpectedReply::Any, &[b"REPLCONF", b"version", VALKEY_VERSION]);

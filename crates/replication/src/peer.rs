@@ -27,6 +27,8 @@ pub struct Peer {
     pub is_copy_only: bool,
     /// Announced that it does not encrypt its files.
     pub is_unencrypted: bool,
+    /// Announced that it holds keys from an earlier link to this address.
+    pub is_returning: bool,
     /// Requested only the RDB, without the stream.
     pub rdb_only: bool,
     /// The requested RDB contents.
@@ -73,6 +75,8 @@ pub(crate) const CAPA_COPY: &[u8] = b"slotward-copy";
 pub(crate) const CAPA_SLOTWARD: &[u8] = b"slotward";
 /// The capability that marks a node that does not encrypt its files.
 pub(crate) const CAPA_UNENCRYPTED: &[u8] = b"slotward-unencrypted";
+/// The capability that marks a replica with keys from an earlier link to the same address.
+pub(crate) const CAPA_RETURNING: &[u8] = b"slotward-returning";
 
 /// The outcome of a `REPLCONF` command.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -123,6 +127,7 @@ impl Peer {
                 "capa" if value.as_bytes() == CAPA_COPY => self.is_copy_only = true,
                 "capa" if value.as_bytes() == CAPA_SLOTWARD => self.is_slotward = true,
                 "capa" if value.as_bytes() == CAPA_UNENCRYPTED => self.is_unencrypted = true,
+                "capa" if value.as_bytes() == CAPA_RETURNING => self.is_returning = true,
                 // Ignore unknown capabilities.
                 "capa" => {}
                 "version" => self.supports_valkey_rdb = major_version(&value) >= VALKEY_MAJOR,

@@ -32,18 +32,21 @@ impl ReplicaSlots {
         self.last_contact.store(now.0, Ordering::Relaxed);
     }
 
-    /// Updates the shard's slots. `age` is the replica's current staleness.
-    pub fn on_topology(&self, now: Millis, age: Millis, owned: &SlotRanges) {
+    /// Updates the shard's slots. `age` is the replica's current staleness. Returns whether the
+    /// shard has gained any.
+    pub fn on_topology(&self, now: Millis, age: Millis, owned: &SlotRanges) -> bool {
         let mut slots = self.slots.lock();
         let mut gained = owned.clone();
         gained.remove(&std::mem::replace(&mut slots.owned, owned.clone()));
-        if !gained.is_empty() {
+        let has_gained = !gained.is_empty();
+        if has_gained {
             if age > now.since(slots.gained_at) {
                 gained.extend(&slots.gained);
             }
             slots.gained = gained;
             slots.gained_at = now;
         }
+        has_gained
     }
 
     /// Records a marker from the replication stream.

@@ -70,6 +70,8 @@ pub struct SaveStatus {
     pub count: u64,
     /// The node's change count as of the saved snapshot.
     saved_changes: u64,
+    /// The change count that must be saved without waiting for a save point.
+    requested_changes: u64,
     /// Bytes encoded by copy-on-write during the last save.
     pub last_cow_bytes: u64,
     /// Free space in the data directory at the last measurement.
@@ -108,6 +110,7 @@ impl Default for Saves {
             last_duration_s: -1,
             count: 0,
             saved_changes: 0,
+            requested_changes: 0,
             last_cow_bytes: 0,
             disk_free_bytes: None,
         };
@@ -165,6 +168,26 @@ impl Saves {
         self.state.lock().saved_changes = changes;
     }
 
+    /// Asks for a snapshot with this many changes, ahead of the save points. They bound the loss of
+    /// recent writes, but do not suit older data that arrives at once, as in a full sync.
+    pub fn request(&self, changes: u64) {
+        let mut state = self.state.lock();
+        state.requested_changes = state.requested_changes.max(changes);
+    }
+
+    /// The change count of a request that no snapshot has fulfilled yet.
+    pub fn pending_request(&self) -> Option<u64> {
+        let state = self.state.lock();
+        Some(state.requested_changes).filter(|requested| *requested > state.saved_changes)
+    }
+
+    /// Whether no save is running, and none has just failed.
+    pub fn may_start(&self) -> bool {
+        let state = self.state.lock();
+        state.running.is_none()
+            && (!self.has_failed() || now_s() - state.last_attempt_s > RETRY_DELAY_S)
+    }
+
     /// Registers a new save. Returns `None` if one is running.
     pub fn reserve(&self) -> Option<Arc<Progress>> {
         let mut state = self.state.lock();
@@ -199,14 +222,11 @@ impl Saves {
 
     /// The save point that is due, given the node's total change count.
     pub fn due_save_point(&self, points: &[SavePoint], changes: u64) -> Option<SavePoint> {
-        let unsaved_changes = self.unsaved_changes(changes);
-        let state = self.state.lock();
-        if state.running.is_some()
-            || (self.has_failed() && now_s() - state.last_attempt_s <= RETRY_DELAY_S)
-        {
+        if !self.may_start() {
             return None;
         }
-        due_save_point(points, unsaved_changes, now_s() - state.last_save_s)
+        let last_save_s = self.state.lock().last_save_s;
+        due_save_point(points, self.unsaved_changes(changes), now_s() - last_save_s)
     }
 }
 

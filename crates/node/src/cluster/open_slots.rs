@@ -16,6 +16,7 @@ use slotward_topology::{OpenSlot, SlotMap, SlotMarker, SlotRanges};
 use slotward_types::Slot;
 
 use crate::node::Node;
+use crate::persistence::saves;
 use crate::state::open_slots::{OpenSlotState, Origin};
 
 /// A key that `MIGRATE` is sending. It counts as present even if a client deletes it: `ASK` would
@@ -73,11 +74,18 @@ pub(crate) fn publish(node: &Node, map: &Arc<SlotMap>) {
     let shard = map.me().and_then(|me| map.topology().shard_of(me));
     let is_ours = |slot: &Slot| shard.is_some_and(|shard| shard.slots.contains(*slot));
     if let Some(shard) = shard {
-        node.cluster.moves.replica_slots.on_topology(
+        let has_gained = node.cluster.moves.replica_slots.on_topology(
             clock::boot_now(),
             node.replication.staleness(),
             &shard.slots,
         );
+        // The master has saved the moved keys before the commit, but its disk may not survive it.
+        if has_gained
+            && node.replication.is_following()
+            && node.live.load().settings.slot_migration_save
+        {
+            saves::request(node);
+        }
     }
     slots.retain(|slot, (open, origin)| {
         let is_migrating = matches!(open, OpenSlotState::Migrating(_));

@@ -34,6 +34,7 @@ impl Replication {
         target: ReplicationTarget,
     ) -> ReplOffset {
         self.following.store(true, Ordering::Release);
+        self.lacks_files.store(false, Ordering::Relaxed);
         // In the barrier, no command is between its change and its append. The log ends for good at
         // this offset, before the link can add the master's bytes to it.
         let stop_appends = || {
@@ -58,9 +59,7 @@ impl Replication {
             .run(|| {
                 let was_following = self.following.swap(false, Ordering::AcqRel);
                 if node.persistence.loading.is_data_dropped() {
-                    tracing::warn!(
-                        "this node becomes a master without data: its full sync has failed"
-                    );
+                    tracing::warn!("this node has no data: its full sync has failed");
                     node.persistence.loading.end();
                 }
                 if was_following {
@@ -97,10 +96,20 @@ pub(crate) async fn replicate_from(node: &Node, host: String, port: u16) -> bool
     true
 }
 
-/// Promotes an unmanaged node to master. Does nothing on a master.
+/// Promotes an unmanaged node to master. Does nothing on a master, or on a replica that has dropped
+/// its data for a full sync and cannot complete it.
 pub async fn become_master(node: &Node) {
     let _guard = node.replication.role_change_lock.lock().await;
     if node.replication.is_following() {
+        let link = &node.replication.link;
+        let target = link.target();
+        // This completes a load from a file. Afterwards, nothing can drop the data.
+        link.halt().await;
+        if let Some(target) = target.filter(|_| node.persistence.loading.is_data_dropped()) {
+            tracing::warn!("this node stays a replica: it has no data until a full sync succeeds");
+            link.follow(ReplicationTarget::clone(&target));
+            return;
+        }
         record_master(node, NO_MASTER);
         // The reverse order: writes are logged, under a new replication ID, before any is accepted.
         node.replication.end_following(node).await;

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use slotward_commands::{CommandLookup, Flags, KeyShape};
 use slotward_crdt::Clock;
 use slotward_node_base::platform::random::random_bytes;
-use slotward_node_base::services::regions::{Counter, Freshness};
+use slotward_node_base::services::regions::{Counter, Freshness, Mode};
 use slotward_regions::{Era, Position, Record, Scope, SlotPositions, Tenure};
 use slotward_replication::{StreamLimits, StreamParser, Unit};
 use slotward_resp::Args;
@@ -20,6 +20,7 @@ use slotward_types::{ReplOffset, Slot, slot_of};
 
 use super::log_chunks;
 use crate::node::Node;
+use crate::persistence::saves;
 
 /// The size at which a block is completed.
 const BLOCK_BYTES: usize = 240 << 10;
@@ -55,6 +56,10 @@ fn count(counter: &mut Counter, node: &Node, unit: &Unit<'_>, slot: Option<Slot>
         }
     } else if let Some(record) = Record::from_unit(unit.bytes()) {
         let stops = record == Record::Stop;
+        // This record ends a copy from the primary region, on a master and on its replicas.
+        if matches!(record, Record::Set(_)) && node.regions.gate().mode() == Mode::Follower {
+            saves::request(node);
+        }
         counter.positions.apply(record);
         counter.end = unit.end;
         return !stops;

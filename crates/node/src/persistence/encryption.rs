@@ -24,6 +24,8 @@ pub fn start(settings: &Settings, sentinel_files: SentinelFiles) -> anyhow::Resu
         Err(_) if settings.encryption_key_file.is_empty() => caches(settings),
         files => files?,
     };
+    // Redis and version 0.5 leave them readable, and a replacement inherits the mode.
+    files.iter().for_each(|path| slotward_system::restrict_if_public(path));
     key_store().start(keys(settings)?, &files)?;
     key_store().watch_key_file();
     // Their readers treat any error as a missing file, and would start the node without its users.
@@ -73,11 +75,12 @@ fn keys(settings: &Settings) -> Result<KeySet, KeyError> {
 fn files(settings: &Settings, sentinel_files: SentinelFiles) -> io::Result<Vec<PathBuf>> {
     let dir = Path::new(&settings.dir);
     let port = settings.own_port();
-    let kept_snapshot = format!("{}.with-modules-", settings.dbfilename);
+    let kept_snapshots =
+        ["with-modules", "unloaded"].map(|reason| format!("{}.{reason}-", settings.dbfilename));
     let mut files = files_in(dir, |name| {
         name == settings.dbfilename
             || name == settings.appendfilename
-            || name.starts_with(&kept_snapshot)
+            || kept_snapshots.iter().any(|prefix| name.starts_with(prefix))
     })?;
     files.extend(aof_files(settings)?);
     let kept_aof = format!("{}.replaced-", settings.appenddirname);

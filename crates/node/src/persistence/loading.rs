@@ -125,7 +125,11 @@ pub(crate) async fn load_snapshot(node: &Arc<Node>) -> anyhow::Result<()> {
     };
     let (disk, name) = saves::rdb_location(&settings).map_err(|error| fatal(&error))?;
     let file = match disk.open(&name) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            let expects_files = settings.appendonly || !settings.save.is_empty();
+            node.replication.lacks_files.store(expects_files, Ordering::Relaxed);
+            return Ok(());
+        }
         opened => opened.map_err(|error| fatal(&error))?,
     };
     if let Some(offset) = file.torn_at() {
@@ -182,27 +186,28 @@ pub(crate) fn has_checksum(file: &mut dyn FileSource, end: u64) -> io::Result<bo
 /// # Errors
 /// If the backup fails. The node must not start in that case.
 pub(crate) fn back_up_original(directory: &Path, name: &str) -> anyhow::Result<()> {
-    let path = directory.join(name);
-    let back_up = || {
-        let mtime = fs::metadata(&path)?.modified()?.duration_since(UNIX_EPOCH);
-        // Derive the name from the mtime, so that restarts reuse the same backup.
-        let backup_name =
-            format!("{name}.with-modules-{}", mtime.map_or(0, |since| since.as_secs()));
-        let backup_path = directory.join(&backup_name);
-        if !backup_path.exists() && fs::hard_link(&path, &backup_path).is_err() {
-            // Fall back to copying on file systems without hard links.
-            fs::copy(&path, &backup_path)?;
-            fs::File::open(&backup_path)?.sync_all()?;
-        }
-        Directory::new(directory).sync_dir()?;
-        key_store().track(&backup_path)?;
-        Ok::<String, io::Error>(backup_name)
-    };
-    let backup_name = back_up().with_context(|| {
+    let backup_name = keep_copy(directory, name, "with-modules").with_context(|| {
         format!("{name} holds data of modules, and cannot be kept under another name")
     })?;
     tracing::warn!("{name} holds data of modules: it is kept as {backup_name}");
     Ok(())
+}
+
+/// Keeps a file as `NAME.REASON-TIME`, which is returned.
+pub(crate) fn keep_copy(directory: &Path, name: &str, reason: &str) -> io::Result<String> {
+    let path = slotward_system::resolve_symlinks(&directory.join(name))?;
+    let mtime = fs::metadata(&path)?.modified()?.duration_since(UNIX_EPOCH);
+    // Derive the name from the mtime, so that restarts reuse the same backup.
+    let backup_name = format!("{name}.{reason}-{}", mtime.map_or(0, |since| since.as_secs()));
+    let backup_path = directory.join(&backup_name);
+    if !backup_path.exists() && fs::hard_link(&path, &backup_path).is_err() {
+        // Fall back to copying on file systems without hard links.
+        fs::copy(&path, &backup_path)?;
+        fs::File::open(&backup_path)?.sync_all()?;
+    }
+    Directory::new(directory).sync_dir()?;
+    key_store().track(&backup_path)?;
+    Ok(backup_name)
 }
 
 /// Keys examined between propagations of expired keys.

@@ -1,10 +1,10 @@
-//! Starts RDB saves: on request, at save points and at shutdown.
+//! Starts RDB saves: on request, at save points, after bulk loads and at shutdown.
 
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use slotward_config::Settings;
 use slotward_encryption::{EncryptedDisk, key_store};
@@ -16,13 +16,15 @@ use slotward_tasks::Ticker;
 use tokio::sync::oneshot;
 
 use crate::node::Node;
-use crate::persistence::disk_monitor;
 use crate::persistence::snapshot::{self, SaveError, SaveTarget, StartedSave};
+use crate::persistence::{aof, disk_monitor};
 
 /// Poll interval while waiting for a cancelled save to exit.
 const CANCEL_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Interval between measurements of free disk space.
 const DISK_INTERVAL: Duration = Duration::from_secs(2);
+/// How long a client's save waits for one that the node has requested, before it is refused.
+const REQUEST_WAIT_MAX: Duration = Duration::from_secs(1);
 const STOPPING: &str = "ERR the node is stopping";
 
 /// The reason a save could not start.
@@ -77,13 +79,28 @@ pub async fn begin(node: &Arc<Node>) -> Result<oneshot::Receiver<Result<(), Stri
     Ok(result_rx)
 }
 
-/// Like [`begin`], but first waits for the background save of a `FLUSHALL`, which clients should
-/// not see.
+/// Like [`begin`], but first waits for the background save of a `FLUSHALL`, and briefly for that
+/// of a [`request`]. Clients do not expect either.
 pub async fn begin_for_client(
     node: &Arc<Node>,
 ) -> Result<oneshot::Receiver<Result<(), String>>, SaveRefused> {
-    node.persistence.saves.wait_for_flush_save().await;
+    let saves = &node.persistence.saves;
+    saves.wait_for_flush_save().await;
+    let started = Instant::now();
+    while saves.pending_request().is_some()
+        && saves.state().running.is_some()
+        && started.elapsed() < REQUEST_WAIT_MAX
+    {
+        tokio::time::sleep(CANCEL_POLL_INTERVAL).await;
+    }
     begin(node).await
+}
+
+/// Has the changes so far saved without waiting for a save point, if the node relies on snapshots.
+pub(crate) fn request(node: &Node) {
+    if node.persistence.aof.is_off() && !node.live.load().settings.save.is_empty() {
+        node.persistence.saves.request(node.stats.changes());
+    }
 }
 
 fn on_failed(node: &Node, error: &SaveError) {
@@ -96,6 +113,7 @@ fn on_failed(node: &Node, error: &SaveError) {
 async fn finish(node: &Node, saving: StartedSave<u64>) -> Result<(), String> {
     match saving.handle.finish().await {
         Ok(bytes) => {
+            aof::note_snapshot(node).await;
             node.persistence.saves.on_ended(SaveOutcome::Saved { changes: saving.at_start });
             tracing::info!(bytes, "DB saved on disk");
             Ok(())
@@ -126,22 +144,25 @@ pub async fn save(node: &Arc<Node>) -> Result<(), String> {
     result_rx.await.unwrap_or_else(|_| Err(STOPPING.to_owned()))
 }
 
-/// Starts a save if a save point is due. Called periodically.
+/// Starts a save if a save point is due, or one was requested. Called periodically.
 pub fn tick(node: &Arc<Node>) {
     let live = node.live.load();
     if live.settings.save.is_empty() || node.persistence.loading.is_active() {
         return;
     }
-    if let Some(point) =
-        node.persistence.saves.due_save_point(&live.settings.save, node.stats.changes())
-    {
+    let saves = &node.persistence.saves;
+    if let Some(point) = saves.due_save_point(&live.settings.save, node.stats.changes()) {
         tracing::info!("{} changes in {} seconds. Saving...", point.changes, point.seconds);
-        let node = node.clone();
-        node.clone().spawn_on_applier(move |_| async move {
-            // On failure, the error was logged or another save is running.
-            let _ignored = begin(&node).await;
-        });
+    } else if saves.pending_request().is_some() && saves.may_start() {
+        tracing::info!("Saving ahead of the save points...");
+    } else {
+        return;
     }
+    let node = node.clone();
+    node.clone().spawn_on_applier(move |_| async move {
+        // On failure, the error was logged or another save is running.
+        let _ignored = begin(&node).await;
+    });
 }
 
 /// Periodically measures free space in the data directory. A slow disk does not block the worker.
@@ -199,8 +220,13 @@ pub fn saves_on_shutdown(node: &Node, request: ShutdownOptions) -> bool {
 /// Saves before shutdown, if required. Returns `false` if shutdown must be aborted. Commands stay
 /// paused until the process exits or the shutdown is aborted.
 pub async fn save_on_shutdown(node: &Arc<Node>, request: ShutdownOptions) -> bool {
-    node.persistence.saves.stop();
-    if !saves_on_shutdown(node, request) {
+    let is_wanted = saves_on_shutdown(node, request);
+    // A requested save with all writes reaches the disk sooner than a new one, and a supervisor may
+    // kill the process at any moment.
+    if !is_wanted || node.persistence.saves.pending_request() != Some(node.stats.changes()) {
+        node.persistence.saves.stop();
+    }
+    if !is_wanted {
         return true;
     }
     // Writes acknowledged from here on would be missing from the file.

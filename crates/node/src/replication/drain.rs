@@ -2,6 +2,7 @@
 //!
 //! Writes are paused in the meantime, so that the replicas can catch up. Reads are served.
 
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -12,10 +13,14 @@ use slotward_node_base::services::shutdown::ReplicaCatchUp;
 use slotward_types::{Millis, NodeId, ReplOffset};
 
 use crate::node::Node;
+use crate::persistence::saves;
 use crate::state::replicas::{Replica, ReplicaState};
 
 /// Recheck interval when no acknowledgement arrives.
 const TICK: Duration = Duration::from_millis(100);
+
+/// After waiting this long for replicas, the master saves a snapshot while it waits.
+const SAVE_DELAY: Duration = Duration::from_millis(500);
 
 /// Share of the timeout reserved for the handover, in thousandths.
 const HANDOVER_PERMILLE: u64 = 200;
@@ -52,9 +57,11 @@ pub async fn drain_for_shutdown(node: &Node, leave: impl Future<Output = ()>) {
         while has_no_usable_successor(node) && clock::boot_now() + Millis(1000) < deadline {
             tokio::time::sleep(TICK).await;
         }
-        drain.wait(DrainScope::Successor).await;
-        // Keep serving writes until there is a new master.
-        cancel_drain(node);
+        // Keep serving writes until there is a new master. Without a successor, and with the time
+        // nearly used up, they might reach neither a replica nor the disk.
+        if drain.wait(DrainScope::Successor).await {
+            cancel_drain(node);
+        }
     }
     leave.await;
     drain.wait(DrainScope::All).await;
@@ -108,12 +115,13 @@ impl<'n> Drain<'n> {
         Drain { node, deadline, links: connected_replicas(node) }
     }
 
-    async fn wait(&mut self, scope: DrainScope) {
+    /// Returns `false` if the time has run out.
+    async fn wait(&mut self, scope: DrainScope) -> bool {
         let Drain { node, deadline, .. } = *self;
         self.update_links();
         let has_replicas = !self.links.is_empty() || !in_sync_replicas(node).is_empty();
         if clock::boot_now() >= deadline || !has_replicas {
-            return;
+            return !has_replicas;
         }
         // The pause begins in the barrier, so no write is still running and none follows `end`.
         let pause = || {
@@ -121,7 +129,11 @@ impl<'n> Drain<'n> {
             request_catch_up(node, deadline)
         };
         let end = node.barrier.run(pause).await;
-        self.wait_for_acks(end, scope).await;
+        tokio::select! {
+            () = self.wait_for_acks(end, scope) => {}
+            never = save_meanwhile(node) => match never {},
+        }
+        self.is_caught_up(end, scope)
     }
 
     async fn wait_for_acks(&mut self, end: ReplOffset, scope: DrainScope) {
@@ -174,6 +186,20 @@ impl<'n> Drain<'n> {
         let (replicated, _) = self.node.in_sync.status(last_write);
         !expects_successor && (in_sync.is_empty() || replicated >= last_write)
     }
+}
+
+/// Saves the data while writes are paused. A supervisor may allow no more time than the wait for a
+/// stalled replica takes, as Docker does.
+async fn save_meanwhile(node: &Node) -> Infallible {
+    tokio::time::sleep(SAVE_DELAY).await;
+    if saves::saves_on_shutdown(node, node.process.shutdown.options()) {
+        // A running save may lack the last writes.
+        if node.persistence.saves.pending_request() != Some(node.stats.changes()) {
+            node.persistence.saves.stop();
+        }
+        saves::request(node);
+    }
+    std::future::pending().await
 }
 
 /// Whether this node has ended the link for a role change.

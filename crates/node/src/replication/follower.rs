@@ -83,6 +83,8 @@ pub(crate) async fn run_link(worker: Rc<Worker>) {
     let node = worker.node.clone();
     let link = &node.replication.link;
     let mut targets = link.targets.subscribe();
+    // The files of a node that starts as a replica have come from that master.
+    let mut is_configured = node.live.load().settings.replicaof.is_some();
     loop {
         let VersionedTarget { version, target } = targets.borrow_and_update().clone();
         link.active_version.send_replace(version);
@@ -98,6 +100,7 @@ pub(crate) async fn run_link(worker: Rc<Worker>) {
                     worker: worker.clone(),
                     node: node.clone(),
                     target,
+                    has_followed: Cell::new(std::mem::take(&mut is_configured)),
                     has_dropped_data: Cell::new(false),
                     is_loading_file: Cell::new(false),
                     has_spool_failed: Cell::new(false),
@@ -113,6 +116,8 @@ pub(super) struct Follower {
     pub(super) worker: Rc<Worker>,
     pub(super) node: Arc<Node>,
     pub(super) target: Arc<ReplicationTarget>,
+    /// The data have come from this target.
+    has_followed: Cell<bool>,
     /// The running full sync has dropped the old data.
     pub(super) has_dropped_data: Cell<bool>,
     /// The last full sync has all of its snapshot in a file, and no longer needs the master.
@@ -244,6 +249,7 @@ impl Follower {
             progress_ticks: progress_ticks(),
             backlog_at: None,
         };
+        self.has_followed.set(true);
         self.link().set_phase(LinkPhase::Up);
         *self.link().refusal.lock() = None;
         *self.link().error.lock() = None;
@@ -296,6 +302,10 @@ impl Follower {
             is_copy_only: false,
             hides_from_sentinels: false,
             is_unencrypted: !slotward_encryption::key_store().is_enabled(),
+            // Sentinels never make a restarted node the master on its own account (rule 4).
+            is_returning: self.target.members.is_none()
+                && self.has_followed.get()
+                && self.node.keyspace.total_keys() > 0,
         };
         let mut out = Vec::new();
         let mut handshake = Handshake::begin(params, &mut out);

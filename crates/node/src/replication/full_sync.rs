@@ -26,6 +26,7 @@ use super::load_plan::{LoadPlan, OldData};
 use super::wire::Wire;
 use super::{KEEPALIVE, divergence};
 use crate::persistence::load::LoadError;
+use crate::persistence::saves;
 use crate::state::master_link::LinkPhase;
 
 /// Maximum RDB chunks queued for the loader.
@@ -199,7 +200,14 @@ impl Follower {
         let old = node
             .barrier
             .run(|| {
+                let had_keys =
+                    node.keyspace.total_keys() > 0 || node.persistence.loading.is_data_dropped();
                 let old = node.keyspace.replace(&loaded.keyspace);
+                // Functions and index definitions are replaced too, so there is always a change.
+                self.worker.stats.changes.add(keys.max(1));
+                if keys > 0 || had_keys {
+                    saves::request(node);
+                }
                 let installed = parts.install(node);
                 node.replace_positions(loaded.positions.as_ref(), || {
                     replication.log.restart(id, offset, Some(loaded.stream_db));

@@ -19,6 +19,7 @@ mod load;
 mod load_plan;
 mod output;
 mod pacing;
+pub mod refusal;
 pub mod session;
 mod snapshot;
 mod stream;
@@ -90,7 +91,7 @@ impl Replication {
             }
             None => {
                 // Do this before allowing writes, so that they are logged.
-                self.end_following(node).await;
+                self.promote(node).await;
                 replicaof::record_master(node, replicaof::NO_MASTER);
                 node.barrier.run(|| node.role.leave_managed_mode(true)).await;
             }
@@ -131,13 +132,29 @@ impl Replication {
     ) {
         let identity = Member { node: identity.node, incarnation: identity.incarnation, epoch };
         *self.identity.lock() = Some(identity);
-        self.end_following(node).await;
+        self.promote(node).await;
         // Other members may lack the existing data.
         let end = self.offset();
         self.slot_offsets.get_or_init(|| SlotOffsets::new(end)).record(None, end);
         // A link is bound to the epoch of its handshake (rule 8). Even a master that is only
         // confirmed needs new links, or no acknowledgement would count in its new epoch.
         self.replicas.disconnect_all();
+    }
+
+    /// Stops following, for a role that has been decided already and cannot be refused.
+    async fn promote(&self, node: &Node) {
+        self.link.halt().await;
+        let settings = node.live.load().settings.clone();
+        let has_files = settings.appendonly || !settings.save.is_empty();
+        if has_files && node.persistence.loading.is_data_dropped() {
+            // An empty master would overwrite its files, and empty its replicas.
+            tracing::error!(
+                "exiting instead of becoming a master without data: the full sync has failed. A \
+                 restart loads the files from before it"
+            );
+            std::process::exit(1);
+        }
+        self.end_following(node).await;
     }
 
     /// Leaves the shard and becomes an unassigned master.

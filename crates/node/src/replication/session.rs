@@ -35,7 +35,7 @@ use crate::replication::bulk::RdbSender;
 use crate::replication::output::{Output, SendRate};
 use crate::replication::pacing::{StreamPacer, pace_full_sync};
 use crate::replication::snapshot::new_eof_mark;
-use crate::replication::{INDEXING_OPTION, KEEPALIVE};
+use crate::replication::{INDEXING_OPTION, KEEPALIVE, refusal};
 use crate::state::full_syncs::{Chunk, RdbBody, StartedSnapshot};
 use crate::state::replicas::{Replica, ReplicaState};
 
@@ -223,7 +223,9 @@ impl Session {
     /// Rejects the replica if this node cannot serve it.
     async fn admit(&mut self) -> Result<(), SessionError> {
         let replication = &self.node.replication;
-        let refusal = if replication.is_following() && !replication.is_link_up() {
+        let refusal = if let Err(refusal) = refusal::check(&self.node, &self.replica.peer) {
+            Some(format!("-{refusal}\r\n"))
+        } else if replication.is_following() && !replication.is_link_up() {
             // This node's data may be stale, or about to be replaced by a full sync.
             Some("-NOMASTERLINK Can't SYNC while not connected with my master\r\n".to_owned())
         } else {
@@ -239,10 +241,16 @@ impl Session {
             }
         };
         match refusal {
-            None => Ok(()),
+            None => {
+                // From now on, a replica that returns may have its keys from this run.
+                if self.replica.is_follower {
+                    replication.lacks_files.store(false, Ordering::Relaxed);
+                }
+                Ok(())
+            }
             Some(line) => {
                 self.write_all(line.as_bytes()).await?;
-                Err(SessionError::Refused(line))
+                Err(SessionError::Refused(line.trim_end().to_owned()))
             }
         }
     }
@@ -513,7 +521,11 @@ impl Session {
                     yield_to_clients(&reader, &mut lag_before, self.ack_requested.is_some()).await
                 }
                 Event::Notified => self.check_disconnect()?,
-                Event::Tick => self.check_lag(&reader, &mut over_soft_since)?,
+                Event::Tick => {
+                    refusal::check_encryption(&self.replica.peer)
+                        .map_err(|refusal| SessionError::Refused(refusal.to_string()))?;
+                    self.check_lag(&reader, &mut over_soft_since)?;
+                }
             }
         }
     }

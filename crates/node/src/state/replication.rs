@@ -39,6 +39,8 @@ pub struct Replication {
     pub(crate) following: AtomicBool,
     /// Whether this replica's data came from files without checksums, and needs a full sync.
     pub(crate) is_unverified: AtomicBool,
+    /// Whether this master persists its data but has started without files, and has had no replica.
+    pub(crate) lacks_files: AtomicBool,
     /// The connected replicas.
     pub replicas: Replicas,
     pub(crate) full_syncs: FullSyncs,
@@ -108,6 +110,7 @@ impl Replication {
             is_propagating: AtomicBool::new(log.is_active()),
             following: AtomicBool::new(false),
             is_unverified: AtomicBool::new(false),
+            lacks_files: AtomicBool::new(false),
             log,
             replicas: Replicas::default(),
             full_syncs: FullSyncs::default(),

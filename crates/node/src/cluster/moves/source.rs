@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
 use slotward_commands::{CommandLookup, Flags};
+use slotward_encryption::{Policy, key_store};
 use slotward_failover::{MoveEvent, StageKey};
 use slotward_keyspace::{Db, DbIndex, Locked};
 use slotward_node_base::platform::clock;
@@ -16,6 +17,7 @@ use slotward_node_base::platform::stream::Stream;
 use slotward_regions::Record;
 use slotward_replication::{Frame, Target, attachment_unit};
 use slotward_resp::encode_command;
+use slotward_resp::info::field;
 use slotward_topology::{Member, SlotRanges};
 use slotward_types::{ReplOffset, Slot, slot_of};
 use tokio::sync::{oneshot, watch};
@@ -339,6 +341,18 @@ impl TargetConnection {
         let port = to.port_for(use_tls);
         let stream = timeout(IO_TIMEOUT, node.connect_member(use_tls, host, port)).await??;
         let mut target = node.log_in(stream).await?;
+        if key_store().keys().policy() == Policy::Required {
+            let info = target.request_text(&["INFO", "encryption"]).await;
+            let info = info.context("cannot ask whether the target encrypts its files")?;
+            if field(&info, "encryption_enabled") != Some("1") {
+                let error = format!(
+                    "{host}:{port} does not encrypt its files, but the source does. {}",
+                    Policy::ADVICE
+                );
+                node.cluster.moves.reports.on_error(job.key.id, error.clone());
+                bail!(error);
+            }
+        }
         let argv = [
             "SLOTWARD".to_owned(),
             "TAKESLOTS".to_owned(),

@@ -43,7 +43,7 @@ use writer::Writer;
 pub use info::fields;
 pub use load::load_read_only;
 pub use load::start;
-pub(crate) use outdated::note_unused;
+pub(crate) use outdated::{note_snapshot, note_unused};
 pub use rewrite::tick;
 pub(crate) use tail::read_tail;
 

@@ -5,7 +5,7 @@
 //!
 //! Conversely, an AOF that is closed at shutdown names the snapshot that has all of its writes. A
 //! node that starts with `appendonly no` from any other snapshot may lack some of them. File times
-//! decide nothing, because copying changes them.
+//! never choose the file to load, because copying changes them.
 
 use std::fs;
 use std::io::{self, Read, Seek, SeekFrom};
@@ -16,11 +16,12 @@ use anyhow::{Context, bail};
 use slotward_config::Settings;
 use slotward_encryption::{files_in, key_store};
 use slotward_keyspace::EncodingLimits;
-use slotward_persistence::aof::{Journal, is_seal};
+use slotward_persistence::aof::Journal;
 use slotward_rdb::{Event, ReadLimits, Reader, crc64};
 
 use super::{directory, names};
 use crate::node::Node;
+use crate::persistence::loading;
 use crate::state::aof::{Aof, OutdatedAof};
 
 /// The snapshot's auxiliary field. Its value is the fingerprint, and then [`DIVERGED`] if it applies.
@@ -77,6 +78,10 @@ fn read_tail(path: &Path) -> io::Result<(u64, Vec<u8>)> {
 
 fn aof_path(settings: &Settings) -> PathBuf {
     Path::new(&settings.dir).join(&settings.appenddirname)
+}
+
+fn manifest_path(settings: &Settings) -> PathBuf {
+    aof_path(settings).join(names(settings).manifest())
 }
 
 /// Returns `None` if there is no AOF.
@@ -164,12 +169,12 @@ pub(crate) fn note_unused(node: &Node) {
 /// Whether the snapshot is newer than the AOF, and must be loaded in its place.
 ///
 /// # Errors
-/// If each of them has writes that the other lacks.
+/// If each of them may have writes that the other lacks.
 pub(super) fn is_superseded_by_snapshot(node: &Node, settings: &Settings) -> anyhow::Result<bool> {
     // Loading reports an unreadable AOF.
     let Ok(Some(aof)) = fingerprint(settings) else { return Ok(false) };
     let Some(label) = label_for(settings, &aof) else {
-        warn_about_later_snapshot(settings, &aof);
+        protect_later_snapshot(settings, &aof)?;
         return Ok(false);
     };
     let Settings { dbfilename, appenddirname, .. } = settings;
@@ -186,19 +191,50 @@ pub(super) fn is_superseded_by_snapshot(node: &Node, settings: &Settings) -> any
     Ok(true)
 }
 
-/// Redis and older versions leave no sign of an outdated AOF other than the files' times.
-fn warn_about_later_snapshot(settings: &Settings, aof: &Fingerprint) {
-    let modified = |path: &PathBuf| fs::metadata(path).and_then(|file| file.modified()).ok();
-    let Some(written_at) = aof.paths.iter().filter_map(modified).max() else { return };
-    let is_later = modified(&snapshot_path(settings)).is_some_and(|saved_at| saved_at > written_at);
-    if is_later && !aof.tail.split(|byte| *byte == b'\n').any(is_seal) {
-        let Settings { dbfilename, appenddirname, .. } = settings;
-        tracing::warn!(
-            "{dbfilename} was saved after the last write to the AOF, and is not loaded. If it was \
-             saved with appendonly no, it is newer: copy it before the next snapshot replaces it, \
-             and start from it without {appenddirname}"
-        );
+/// Records that the node has saved a snapshot, by giving the AOF's manifest a later file time. If
+/// the snapshot is newer than the AOF, its label says so.
+pub(crate) async fn note_snapshot(node: &Node) {
+    if node.persistence.aof.is_off() && node.persistence.aof.outdated.lock().is_none() {
+        return;
     }
+    let settings = node.live.load().settings.clone();
+    let touch = move || {
+        let manifest = fs::File::open(manifest_path(&settings))?;
+        manifest.set_modified(fs::metadata(snapshot_path(&settings))?.modified()?)?;
+        manifest.sync_all()
+    };
+    // After a failure, the next start at worst takes the snapshot for another program's.
+    let _best_effort = slotward_tasks::spawn_blocking(touch).await;
+}
+
+/// Protects a snapshot that Redis, an older version or an operator has put beside the AOF. They
+/// leave no sign other than the files' times.
+fn protect_later_snapshot(settings: &Settings, aof: &Fingerprint) -> anyhow::Result<()> {
+    let modified = |path: &PathBuf| fs::metadata(path).and_then(|file| file.modified()).ok();
+    let written_at = aof.paths.iter().chain([&manifest_path(settings)]).filter_map(modified).max();
+    if modified(&snapshot_path(settings)) <= written_at {
+        return Ok(());
+    }
+    let Some(line) = snapshot_line(settings) else { return Ok(()) };
+    let Settings { dir, dbfilename, appenddirname, .. } = settings;
+    match aof.trailer().find(|line| line.starts_with(SAVED_PREFIX.as_bytes())) {
+        Some(saved) if saved == line.as_bytes() => {}
+        Some(_) => bail!(
+            "{dbfilename} was replaced after the AOF in {appenddirname} was closed, and may be \
+             newer. Move the one that you do not want out of {dir}"
+        ),
+        // Redis also saves a later snapshot, with the same data, whenever it shuts down.
+        None => {
+            let kept = loading::keep_copy(Path::new(dir), dbfilename, "unloaded")
+                .with_context(|| format!("cannot keep {dbfilename} under another name"))?;
+            tracing::warn!(
+                "{dbfilename} was saved after the last write to the AOF, which is loaded. The \
+                 snapshot is kept as {kept}. If it was saved with appendonly no, it is newer: \
+                 start from it without {appenddirname}"
+            );
+        }
+    }
+    Ok(())
 }
 
 /// Keeps the AOF's files under another name if they may hold writes that the data set lacks. A new
@@ -227,7 +263,7 @@ fn copy_aof(settings: &Settings, name: &str) -> anyhow::Result<()> {
     }
     fs::create_dir(&unfinished)?;
     let mut paths = fingerprint(settings)?.map(|aof| aof.paths).unwrap_or_default();
-    paths.push(aof_path(settings).join(names(settings).manifest()));
+    paths.push(manifest_path(settings));
     // A single-file AOF has no manifest.
     for path in paths.iter().filter(|path| path.exists()) {
         let copy = unfinished.join(path.file_name().unwrap_or_default());
