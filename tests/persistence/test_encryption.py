@@ -227,6 +227,7 @@ def test_the_spool_file_of_a_full_sync_is_encrypted(start_node, keys):
     node, value = start_node(*keys.options), os.urandom(24 << 20)
     node.call("SET", "key", value)
     with contextlib.closing(resp.Connection(node.port)) as replica:
+        replica.call("REPLCONF", "capa", "slotward")
         replica.send(resp.encode(["SYNC"]))
         header = next(line for line in replica.file if line.strip())
         descriptors = pathlib.Path(f"/proc/{node.pid}/fd").iterdir()

@@ -184,7 +184,14 @@ fn replicaof<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
             return Ok(());
         }
         let node = call.node.clone();
+        let is_promotion = matches!(target, ReplicaOf::NoOne);
         if node.replication.apply_replicaof(&node, target).await {
+            if is_promotion && node.persistence.loading.is_data_dropped() {
+                return Err(CmdError::text(
+                    "ERR This replica has dropped its data for a full sync, and would be an empty \
+                     master. Promote another one, or restart this one to load its files.",
+                ));
+            }
             call.reply.ok();
         } else {
             call.reply.simple("OK Already connected to specified master");
@@ -229,6 +236,10 @@ fn psync<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
             if resume.map(|resume| resume.id) != Some(node.replication.id_and_offset().0) {
                 return Err(CmdError::text("ERR PSYNC FAILOVER replid must match my replid."));
             }
+            // A master that is refused takes its role back, so this must precede the promotion.
+            let peer = call.conn.replconf.as_deref().cloned().unwrap_or_default();
+            slotward_node::replication::refusal::check(&node, &peer)
+                .map_err(|refusal| CmdError::Other(refusal.to_string().into()))?;
             tracing::info!("the master hands its role over");
             become_master(&node).await;
         }
@@ -243,7 +254,6 @@ fn sync(call: &mut NodeCall<'_>) -> CommandResult {
 }
 
 fn start_replica_link(call: &mut NodeCall<'_>, request: SyncRequest) {
-    // Not refused: a mixed shard would lose its replicas with the next restart.
     if let Some(peer) = call.conn.replconf.as_ref().filter(|peer| peer.is_unencrypted)
         && slotward_encryption::key_store().is_enabled()
     {
