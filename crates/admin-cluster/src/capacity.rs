@@ -1,11 +1,14 @@
-//! Checks that the keys of planned slot moves fit into their targets, before the first one moves.
+//! Checks that keys fit before a change: into the targets of slot moves, or into a new `maxmemory`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::Context;
 use slotward_admin_client::access::Access;
-use slotward_admin_client::client::ClientError;
+use slotward_admin_client::client::{Client, ClientError};
+use slotward_config::{LimitChange, LimitTooLow};
+use slotward_resp::Value;
+use slotward_resp::info::field;
 use slotward_transfer::{NoRoom, NodeMemory};
 use slotward_types::Slot;
 
@@ -66,6 +69,49 @@ pub(super) fn check(
         let incoming = moves.iter().filter(|one| one.to == *address);
         let slots = incoming.flat_map(|one| one.range.0..=one.range.1);
         target.check(slots.map(|slot| sizes[usize::from(slot)]).sum()).map_err(DoesNotFit)?;
+    }
+    Ok(())
+}
+
+/// A node's keys do not fit into a new `maxmemory`.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}. Check the unit and raise the limit{EVICTION_ADVICE}")]
+struct AboveLimit(LimitTooLow);
+
+/// Fails if the node holds more than `change` allows.
+pub(super) fn check_limit(
+    client: &mut Client,
+    address: &str,
+    change: &LimitChange,
+) -> anyhow::Result<()> {
+    let info = client.text(&["INFO", "memory"])?;
+    Ok(change.check(address, |name| field(&info, name)).map_err(AboveLimit)?)
+}
+
+/// Fails if a running node holds more than it could after a restart with these settings of its own.
+/// The other nodes are skipped, because the restart may be what repairs them.
+pub(super) fn check_restart(
+    access: &Access,
+    nodes: &[String],
+    next: &LimitChange,
+) -> anyhow::Result<()> {
+    if next.is_empty() {
+        return Ok(());
+    }
+    for address in nodes {
+        let Ok(mut client) = access.connect(address) else { continue };
+        let mut change = next.clone();
+        // Cluster-wide settings override a node's own.
+        if let Ok(Value::Array(parts)) = client.call(&["SLOTWARD", "SETTINGS"]) {
+            let pairs = parts.get(1).and_then(Value::as_array).unwrap_or_default();
+            for name in pairs.iter().step_by(2).filter_map(Value::as_str) {
+                change.set(name, None);
+            }
+        }
+        match check_limit(&mut client, address, &change) {
+            Err(error) if error.is::<AboveLimit>() => return Err(error),
+            _ => {}
+        }
     }
     Ok(())
 }

@@ -4,6 +4,7 @@ use anyhow::Context;
 use serde::Serialize;
 use slotward_admin_client::access::Access;
 use slotward_admin_client::client::TlsOptions;
+use slotward_config::LimitChange;
 use slotward_resp::KnownError;
 use slotward_resp::info::field;
 use slotward_tls::TlsClient;
@@ -11,7 +12,7 @@ use slotward_tls::TlsClient;
 use super::apply::{DesiredState, Driver, Outcome};
 use super::ok_to_stop::{obstacle, shard_at};
 use super::status::{Report, SentinelOptions};
-use super::{CALL_TIMEOUT, password};
+use super::{CALL_TIMEOUT, capacity, password};
 
 /// A handle on one cluster or non-clustered group.
 pub struct ManagedCluster(Driver);
@@ -72,6 +73,16 @@ impl ManagedCluster {
         desired: &DesiredState,
     ) -> anyhow::Result<Outcome> {
         self.0.step(&snapshot.0, desired)
+    }
+
+    /// Checks the memory limit with which the nodes are about to be restarted.
+    ///
+    /// # Errors
+    /// If a running node holds more than that.
+    pub fn check_restart(&self, snapshot: &Snapshot, next: &LimitChange) -> anyhow::Result<()> {
+        let running = snapshot.0.nodes().filter(|node| node.is_online());
+        let nodes = Vec::from_iter(running.map(|node| node.address.clone()));
+        capacity::check_restart(&self.0.access, &nodes, next)
     }
 
     /// Requests that this replica take over from its master.

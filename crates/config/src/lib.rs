@@ -17,7 +17,9 @@ mod command_line;
 mod environment;
 mod field;
 mod file;
+mod limit_change;
 mod load;
+mod memory_plan;
 mod options;
 mod rewrite;
 mod role;
@@ -35,7 +37,9 @@ pub use client_hosts::ClientHosts;
 pub use command_line::{CommandLine, parse_command_line};
 pub use field::{BadValue, parse_memory};
 pub use file::{quote_word, split_words};
+pub use limit_change::{LimitChange, LimitTooLow};
 pub use load::{LoadError, ReadFiles, Sources, is_yaml, load};
+pub use memory_plan::MemoryPlan;
 pub use options::{ChunkBytes, Percentiles, Probability, ShutdownOptions, SlotStats, Tolerance};
 pub use rewrite::{
     included_masters_changed, included_users, rewrite, rewrite_all, rewrite_only, strip_for_redis,

@@ -467,7 +467,7 @@ const MEMORY: &[Field] = &[
     ("used_memory_scripts_human", |info| HumanBytes(source_bytes(info))),
     ("maxmemory", |info| info.live.maxmemory.into()),
     ("maxmemory_human", |info| HumanBytes(info.live.maxmemory)),
-    ("maxmemory_policy", |info| info.live.settings.maxmemory_policy.into()),
+    ("maxmemory_policy", |info| info.live.policy_name().into()),
     ("allocator_frag_ratio", |info| ratio(info.memory().active, info.memory().allocated)),
     ("allocator_frag_bytes", |info| difference(info.memory().active, info.memory().allocated)),
     ("allocator_rss_ratio", |info| ratio(info.memory().mapped, info.memory().active)),

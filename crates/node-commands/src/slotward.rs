@@ -256,7 +256,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
             Command {
                 secrets: Secrets::ValuesOf(3, is_secret),
                 args: &[
-                    Arg::string("set|unset").optional(),
+                    Arg::string("set|unset|local").optional(),
                     Arg::string("setting").optional().multiple(),
                 ],
                 ..row(
@@ -265,7 +265,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
                     ADMIN,
                     Group::Server,
                     "1.0.0",
-                    "Returns, sets (name, value, …) or unsets cluster-wide settings.",
+                    "Returns, sets (name, value, …) or unsets cluster-wide settings, or returns a node's own values.",
                 )
                 .audited()
             },
@@ -552,13 +552,16 @@ fn meet<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
     })
 }
 
-/// `SLOTWARD SETTINGS [SET|UNSET …]`. Without arguments, returns the version applied on this node
-/// and the shared settings.
+/// `SLOTWARD SETTINGS [SET|UNSET|LOCAL …]`. Without arguments, returns the version applied on this
+/// node and the shared settings. `LOCAL` returns the values that would apply after an `UNSET` instead.
 fn settings<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
     Box::pin(async move {
         let args: Vec<String> = call.argv.from(3).iter().map(text_of).collect();
         let to_error = |error: SetError| CmdError::Other(error.to_string().into());
-        if call.argv.len() > 2 && call.locked.is_some() {
+        let is_local = call.is_word(2, "local") && !args.is_empty();
+        if is_local {
+            call.effects.set_query_only();
+        } else if call.argv.len() > 2 && call.locked.is_some() {
             return Err(CmdError::text("ERR Shared settings cannot be changed in transactions"));
         } else if call.is_word(2, "set") && args.len() >= 2 && args.len().is_multiple_of(2) {
             shared::change(call.node, call.conn.client.user_and_address(), |settings| {
@@ -577,7 +580,8 @@ fn settings<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
             call.effects.set_query_only();
         }
         let version = call.node.config.shared_version.load(Ordering::Acquire);
-        let (_, settings) = shared::current(call.node);
+        let settings =
+            if is_local { shared::local(call.node, &args) } else { shared::current(call.node).1 };
         call.reply.array(2);
         call.reply.integer(version as i64);
         call.reply.map(settings.iter().len());

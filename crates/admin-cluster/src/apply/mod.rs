@@ -22,10 +22,11 @@ use clap::Args;
 use slotward_admin_client::access::Access;
 use slotward_admin_client::output::print_line;
 use slotward_admin_client::stop;
+use slotward_config::LimitChange;
 use slotward_resp::{ErrorCode, KnownError, known_error};
 use slotward_types::host_port;
 
-use super::capacity::DoesNotFit;
+use super::capacity::{self, DoesNotFit};
 use super::form::NodeAddress;
 use super::status::SentinelOptions;
 pub(crate) use driver::Driver;
@@ -101,6 +102,12 @@ pub struct Apply {
     /// Move slots even if their target then evicts keys to stay within maxmemory
     #[arg(long)]
     allow_eviction: bool,
+    /// Fail if the keys exceed this maxmemory, with which the nodes will be restarted
+    #[arg(long, value_name = "SIZE")]
+    next_maxmemory: Option<String>,
+    /// The maxmemory-policy with which the nodes will be restarted
+    #[arg(long, value_name = "POLICY")]
+    next_maxmemory_policy: Option<String>,
     /// Identifies this run across restarts, so that it cannot undo a later run
     #[arg(long, value_name = "ID", value_parser = fence::parse_id)]
     run_id: Option<String>,
@@ -119,6 +126,17 @@ pub struct Apply {
 }
 
 impl Apply {
+    fn check_next_limit(&self, access: &Access, desired: &DesiredState) -> anyhow::Result<()> {
+        if self.allow_eviction {
+            return Ok(());
+        }
+        let next = LimitChange {
+            maxmemory: self.next_maxmemory.clone(),
+            policy: self.next_maxmemory_policy.clone(),
+        };
+        capacity::check_restart(access, &desired.nodes, &next)
+    }
+
     fn desired_state(&self) -> anyhow::Result<DesiredState> {
         let addresses =
             |list: &[NodeAddress]| Vec::from_iter(list.iter().map(NodeAddress::address));
@@ -163,6 +181,7 @@ pub(super) fn is_same_address(one: &str, other: &str) -> bool {
 pub fn apply(access: &Access, options: &Apply) -> anyhow::Result<()> {
     stop::listen()?;
     let desired = options.desired_state()?;
+    options.check_next_limit(access, &desired)?;
     let seeds = [&desired.nodes, access.seeds(), &desired.sentinels].concat();
     let sentinels = SentinelOptions::with_password(options.sentinel_pass.clone());
     let mut driver = Driver::new(access.with_seeds(seeds), sentinels);
@@ -186,7 +205,11 @@ pub fn apply(access: &Access, options: &Apply) -> anyhow::Result<()> {
             driver.step(&report, &desired)
         });
         let (line, is_change) = match outcome {
-            Ok(Outcome::Converged) => return print_line("Done."),
+            Ok(Outcome::Converged) => {
+                // The remaining nodes may have received the keys of others.
+                options.check_next_limit(access, &desired)?;
+                return print_line("Done.");
+            }
             Ok(Outcome::Changed(what)) => (what, true),
             Ok(Outcome::Waiting(why)) => (format!("Waiting: {why}"), false),
             Err(error) if is_fatal(&error) => return Err(error),

@@ -13,9 +13,11 @@ use slotward_admin_client::client::Client;
 use slotward_admin_client::output::print_line;
 use slotward_admin_client::progress::Progress;
 use slotward_admin_client::stop;
+use slotward_config::LimitChange;
 use slotward_resp::Value;
 
 use super::ChangeOptions;
+use crate::capacity;
 
 /// Interval between checks that a node has received the settings.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -31,6 +33,9 @@ pub struct Config {
     /// Remove a cluster-wide setting, so that each node uses its own value again; may be repeated
     #[arg(long, value_name = "NAME")]
     unset: Vec<String>,
+    /// Change maxmemory or its policy even if nodes then evict keys or refuse writes
+    #[arg(long)]
+    allow_eviction: bool,
 }
 
 /// `NAME=VALUE`
@@ -86,7 +91,7 @@ fn call_settings(client: &mut Client, words: &[&str]) -> anyhow::Result<Settings
 /// Prints the shared settings, or changes them and waits until every node has the change.
 pub fn config(access: &Access, options: &Config) -> anyhow::Result<()> {
     stop::listen()?;
-    let Config { common, set, unset } = options;
+    let Config { common, set, unset, allow_eviction } = options;
     let (mut client, _) = access.connect_any()?;
     let before = call_settings(&mut client, &[])?;
     if set.is_empty() && unset.is_empty() {
@@ -116,21 +121,56 @@ pub fn config(access: &Access, options: &Config) -> anyhow::Result<()> {
             _ => print_line(&format!("{setting}: {} -> {}", word(*before), word(*after))),
         })?;
     }
+    // An earlier run may have unset it without receiving the reply.
+    let still_shared: Vec<&str> =
+        unset.iter().map(String::as_str).filter(|name| shared(name).is_some()).collect();
+    if !allow_eviction {
+        check_memory(access, set, &still_shared).context("nothing is changed")?;
+    }
     if common.dry_run {
         return Ok(());
     }
-    // An earlier run may have unset it without receiving the reply.
-    let still_shared = unset.iter().map(String::as_str).filter(|name| shared(name).is_some());
     let mut version = before.version;
     for (word, words) in [
         ("SET", set.iter().flat_map(|Pair(name, value)| [name.as_str(), value]).collect()),
-        ("UNSET", still_shared.collect::<Vec<_>>()),
+        ("UNSET", still_shared),
     ] {
         if !words.is_empty() {
             version = call_settings(&mut client, &[&[word], &words[..]].concat())?.version;
         }
     }
     wait_for_all(access, common, version)
+}
+
+/// Fails if a node's keys exceed the memory limit that it would have after the change.
+fn check_memory(access: &Access, set: &[Pair], unset: &[&str]) -> anyhow::Result<()> {
+    let mut for_all = LimitChange::default();
+    for Pair(name, value) in set {
+        for_all.set(name, Some(value));
+    }
+    let unset = Vec::from_iter(LimitChange::SETTINGS.into_iter().filter(|it| unset.contains(it)));
+    if for_all.is_empty() && unset.is_empty() {
+        return Ok(());
+    }
+    for shard in access.topology()?.shards {
+        for address in [&shard.master].into_iter().chain(&shard.replicas) {
+            let mut client = match access.connect(address) {
+                // Its master has the same keys.
+                Err(_) if *address != shard.master => continue,
+                outcome => outcome?,
+            };
+            let mut change = for_all.clone();
+            if !unset.is_empty() {
+                let own = call_settings(&mut client, &[&["LOCAL"], &unset[..]].concat());
+                let own = own.with_context(|| {
+                    format!("cannot read the own limit of {address} (--allow-eviction skips this)")
+                })?;
+                own.settings.iter().for_each(|(name, value)| change.set(name, Some(value)));
+            }
+            capacity::check_limit(&mut client, address, &change)?;
+        }
+    }
+    Ok(())
 }
 
 /// Waits until every node has this version.

@@ -12,6 +12,7 @@ mod regions;
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
+use slotward_config::MemoryPlan;
 use slotward_types::host_port;
 
 use super::facts::{Diagnostics, Facts, NoStatus, Node};
@@ -334,37 +335,34 @@ fn memory_full(facts: &Facts) -> Vec<RuleHit> {
 
 /// Detects nodes that may exceed the memory limit of their container.
 fn container_memory(facts: &Facts) -> Vec<RuleHit> {
-    let check = |reply: &Diagnostics| {
+    let mut findings: BTreeMap<(u64, u64, u64), Vec<String>> = BTreeMap::new();
+    for (node, reply) in facts.reachable() {
         let container = reply.number("slotward_container_memory");
         let limit = reply.number("maxmemory");
-        let is_half_full = reply.number("used_memory_rss") > container / 2;
-        let (level, cause) = match limit {
-            _ if container == 0 => return None,
-            0 if is_half_full => (Level::Serious, "there is no maxmemory".to_owned()),
-            0 => (Level::Hint, "there is no maxmemory".to_owned()),
-            _ if limit <= slotward_system::safe_maxmemory(container) => return None,
-            _ if limit < container => {
-                (Level::Warning, format!("maxmemory is {}", format_bytes(limit)))
-            }
-            _ => (Level::Serious, format!("maxmemory is {}", format_bytes(limit))),
+        let plan = MemoryPlan {
+            has_aof: reply.number("aof_enabled") == 1,
+            has_tier: reply.number("tier_usable_bytes") > 0,
+            has_region: reply.setting("region-port").is_some_and(|port| port != "0"),
         };
-        Some((
-            level,
-            format!("the container is limited to {}, and {cause}", format_bytes(container)),
-        ))
-    };
-    let mut findings: BTreeMap<(Level, String), Vec<String>> = BTreeMap::new();
-    for (node, reply) in facts.reachable() {
-        if let Some(finding) = check(reply) {
-            findings.entry(finding).or_default().push(node.address.clone());
+        let planned = plan.maxmemory(container);
+        if container > 0 && limit > planned {
+            findings.entry((container, limit, planned)).or_default().push(node.address.clone());
         }
     }
-    let advice = "The OOM killer terminates a node at its container's limit. Raise that limit, or \
-        set maxmemory 70%. A maxmemory below used_memory may evict keys.";
-    findings
-        .into_iter()
-        .map(|((level, what), nodes)| (level, what, nodes, advice.to_owned()))
-        .collect()
+    let hits = findings.into_iter().map(|((container, limit, planned), nodes)| {
+        let what = format!(
+            "the container is limited to {}, and maxmemory is {}",
+            format_bytes(container),
+            format_bytes(limit)
+        );
+        let advice = format!(
+            "The OOM killer may terminate a node in a snapshot or full sync. Raise the container's \
+             limit, or set maxmemory {}mb. A maxmemory below used_memory may evict keys.",
+            planned >> 20
+        );
+        (Level::Warning, what, nodes, advice)
+    });
+    hits.collect()
 }
 
 /// Detects hosts whose nodes' memory limits add up to more than the host has. A node without a
@@ -396,8 +394,8 @@ fn memory_overcommitted(facts: &Facts) -> Vec<RuleHit> {
                 "there is no maxmemory on {host}, and {wanted_text} of {total_text} are used already"
             );
             let advice = "The OOM killer terminates the process when memory runs out. Add memory \
-                or masters, and set maxmemory above used_memory, to three quarters of the \
-                machine's memory at most.";
+                or masters, and set maxmemory above used_memory, to 60% of the machine's \
+                memory at most.";
             all.push((Level::Serious, what, nodes, advice.to_owned()));
         }
     }
@@ -609,10 +607,15 @@ fn no_fsync(facts: &Facts) -> Vec<RuleHit> {
 
 fn policy_without_limit(facts: &Facts) -> Vec<RuleHit> {
     let nodes = nodes_matching(facts, |reply| {
-        reply.number("maxmemory") == 0
-            && !matches!(reply.text("maxmemory_policy"), "" | "noeviction")
+        match reply.text("maxmemory_policy") {
+            // At the limit that its container imposes, a node ignores its policy.
+            "" | "noeviction" => {
+                reply.setting("maxmemory-policy").is_some_and(|it| it != "noeviction")
+            }
+            _ => reply.number("maxmemory") == 0,
+        }
     });
-    let what = "maxmemory-policy is set, but there is no maxmemory: nothing is ever evicted";
+    let what = "maxmemory-policy is set, but no maxmemory applies: nothing is ever evicted";
     let advice = "If these keys are a cache and may be evicted, set maxmemory. If not, set maxmemory-policy noeviction.";
     hit_if_any(Level::Warning, what, nodes, advice).into_iter().collect()
 }
@@ -631,7 +634,7 @@ const UNIFORM_SETTINGS: &[&str] = &[
     "cluster-require-full-coverage",
 ];
 /// Other settings that the doctor reads.
-pub(super) const SETTINGS: &[&str] = &["sentinels", "dir"];
+pub(super) const SETTINGS: &[&str] = &["sentinels", "dir", "region-port"];
 
 /// All settings to query.
 pub(super) fn settings() -> impl Iterator<Item = &'static str> {

@@ -166,8 +166,8 @@ const FAULTS: &[(&str, Level, Plant)] = &[
         set(it, 1, "maxmemory", 0);
         set(it, 1, "total_system_memory", 1_900_000_000u64);
     }),
-    ("container-memory", Level::Serious, |it| set(it, 1, "slotward_container_memory", 3 * GIB)),
     ("container-memory", Level::Warning, |it| set(it, 1, "slotward_container_memory", 4 * GIB)),
+    ("container-memory", Level::Warning, |it| set(it, 1, "slotward_container_memory", 5 * GIB)),
     ("open-control-plane", Level::Serious, |it| status(it).authentication = "open".to_owned()),
     ("open-control-plane", Level::Serious, |it| status(it).authentication = "pending".to_owned()),
     ("open-control-plane", Level::Serious, |it| it.ports.open_sentinels.push("s1:1".to_owned())),

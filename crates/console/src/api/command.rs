@@ -4,11 +4,14 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value as Json, json};
 use slotward_client::cluster::Request;
+use slotward_config::LimitChange;
 use slotward_http::Response;
 use slotward_resp::Value;
+use slotward_resp::info::field;
 use slotward_types::slot_of;
 
 use super::RequestContext;
+use super::nodes::permitted;
 use crate::cluster::{Cluster, Mode, Node};
 use crate::commands::{Classification, rejection_reason};
 use crate::fault::{ApiError, json_response};
@@ -88,6 +91,7 @@ pub(super) async fn run(ctx: &RequestContext<'_>) -> Result<Response, ApiError> 
         }
         None => route(&cluster, command.keys(client).await?.first())?,
     };
+    check_memory_limit(client, &command, &cluster, node).await?;
     let started = Instant::now();
     let (node, result) = if node_id.is_some() {
         (node.clone(), send_to(client, &command, node).await?)
@@ -101,6 +105,53 @@ pub(super) async fn run(ctx: &RequestContext<'_>) -> Result<Response, ApiError> 
     };
     let ms = (started.elapsed().as_secs_f64() * 1e5).round() / 100.0;
     Ok(json_response(&json!({"reply": reply(&result), "node": node.id, "ms": ms})))
+}
+
+/// Refuses a `maxmemory` or a policy that a node's keys exceed, such as a size without its unit.
+async fn check_memory_limit(
+    client: &UserClient,
+    command: &Command,
+    cluster: &Cluster,
+    node: &Node,
+) -> Result<(), ApiError> {
+    let starts_with = |words: &[&str]| {
+        let mut arguments = command.arguments.iter();
+        words
+            .iter()
+            .all(|word| arguments.next().is_some_and(|it| it.eq_ignore_ascii_case(word.as_bytes())))
+    };
+    let (pairs, nodes) = if starts_with(&["CONFIG", "SET"]) {
+        (&command.arguments[2..], vec![node.clone()])
+    } else if starts_with(&["SLOTWARD", "SETTINGS", "SET"]) {
+        (&command.arguments[3..], cluster.nodes.clone())
+    } else {
+        return Ok(());
+    };
+    let mut change = LimitChange::default();
+    for pair in pairs.chunks_exact(2) {
+        change.set(&String::from_utf8_lossy(&pair[0]), str::from_utf8(&pair[1]).ok());
+    }
+    if change.is_empty() {
+        return Ok(());
+    }
+    let query = |user_client: UserClient, node: Node| async move {
+        user_client.query(&node, &["INFO", "memory"]).await
+    };
+    for (node, reply) in permitted(client.fan_out(nodes, query).await)? {
+        let reply = match reply {
+            // Its master has the same keys.
+            Err(_) if !node.is_master => continue,
+            reply => reply?,
+        };
+        let info = reply.as_str().unwrap_or_default();
+        change.check(&node.address.to_string(), |name| field(info, name)).map_err(|error| {
+            ApiError::BadRequest(format!(
+                "{error}. Check the unit and raise the limit, or use slotward cluster config with \
+                 --allow-eviction"
+            ))
+        })?;
+    }
+    Ok(())
 }
 
 /// Returns the key's owner or, without a key, any online node, preferring masters.

@@ -1,6 +1,7 @@
 //! How much data a node can hold. Replication, slot moves and regions ask here, so they need not know
 //! whether it has a tier.
 
+use slotward_config::MemoryPlan;
 use slotward_node_base::services::tier::{Tier, TierStatus};
 
 use crate::node::Node;
@@ -15,6 +16,9 @@ pub enum CapacityError {
     /// The values that do not fit have nearly used up the memory of the machine or container.
     #[error("the tier is full, and memory has no room for more; raise tier-size, or free its disk")]
     Overflowing,
+    /// The data have nearly used up the memory of the container.
+    #[error("the container's memory has no room for more data; raise its limit")]
+    ContainerFull,
     /// Memory is above `maxmemory`, and writes to the disk fail.
     #[error("memory is full, and the disk of tier-dir does not work")]
     Stalled,
@@ -71,15 +75,21 @@ impl Node {
         self.is_above_limit_with_tier(TierStatus::Stalled)
     }
 
-    /// Whether the tier is full, and the values that do not fit have nearly used up the memory of the
-    /// machine or container. A replica may exceed `maxmemory`, but its master can have many times that.
-    pub(crate) fn is_overflowing(&self) -> bool {
-        let Some(tier) = self.tier() else { return false };
+    /// Fails if the data have nearly used up the container's memory or, with a full tier, the
+    /// machine's. Data from another node may exceed `maxmemory`, but it can have many times that.
+    pub(crate) fn check_overflow(&self) -> Result<(), CapacityError> {
         let live = self.live.load();
         let available = live.machine.available_memory();
-        let limit = slotward_system::safe_maxmemory(available)
+        let limit = MemoryPlan::data_bytes_max(available)
             .max(live.maxmemory + spare_memory(&live.machine, live.maxmemory));
-        available > 0 && self.memory_counted() > limit && tier.store.is_full()
+        if available == 0 || self.memory_counted() <= limit {
+            return Ok(());
+        }
+        match self.tier() {
+            Some(tier) if tier.store.is_full() => Err(CapacityError::Overflowing),
+            None if live.machine.container_memory.is_some() => Err(CapacityError::ContainerFull),
+            _ => Ok(()),
+        }
     }
 
     /// Awaits `store`, which adds data and must be cancel safe, unless they cannot be held. `evict`
@@ -89,7 +99,15 @@ impl Node {
         evict: impl FnOnce() -> bool,
         store: impl Future<Output = T>,
     ) -> Result<T, CapacityError> {
-        let Some(tier) = self.tier() else { return Ok(store.await) };
+        let Some(tier) = self.tier() else {
+            // A cache may only be behind with its evictions.
+            if let Err(error) = self.check_overflow()
+                && !evict()
+            {
+                return Err(error);
+            }
+            return Ok(store.await);
+        };
         if self.is_storage_stalled() {
             return Err(CapacityError::Stalled);
         }

@@ -6,7 +6,7 @@ use slotward_commands::{
     CuckooParams, DataSettings, LazyFree, SeriesEncoding, SeriesIgnore, SeriesPolicy,
     SeriesSettings, SizeLimit, SketchDefaults,
 };
-use slotward_config::{BufferLimit, BytesOrPercent, Settings};
+use slotward_config::{BufferLimit, BytesOrPercent, MemoryPlan, Settings};
 use slotward_keyspace::EncodingLimits;
 use slotward_node_base::platform::machine::Machine;
 use slotward_node_base::services::default_client_limit::DefaultLimit;
@@ -31,9 +31,11 @@ pub struct LiveSettings {
     pub settings: Arc<Settings>,
     /// The machine, which percentages refer to.
     pub machine: Machine,
-    /// `maxmemory` in bytes; 0 for no limit.
+    /// The memory limit in bytes; 0 for none.
     pub maxmemory: u64,
-    /// `None` for `noeviction`.
+    /// Whether the limit comes from the container, because `maxmemory` is unset or beyond its reach.
+    pub(super) is_limited_by_container: bool,
+    /// `None` for `noeviction`, and at the container's limit, where nobody has asked for evictions.
     pub eviction_policy: Option<Policy>,
     /// Settings for data commands.
     pub data: DataSettings,
@@ -70,9 +72,15 @@ impl LiveSettings {
         inherited: ShardSettings,
     ) -> LiveSettings {
         let shard = own_shard_settings(&settings).union(inherited);
-        let maxmemory = settings.maxmemory.to_bytes(machine.available_memory()).unwrap_or(0);
+        let configured = settings.maxmemory.to_bytes(machine.available_memory()).unwrap_or(0);
+        // The rounding is that of `maxmemory 100%`, which is out of reach too.
+        let container_limit = machine
+            .container_memory
+            .filter(|container| !(1..container / 100 * 100).contains(&configured))
+            .map(|container| MemoryPlan::of(&settings).maxmemory(container));
+        let maxmemory = container_limit.unwrap_or(configured);
         let data =
-            data_settings(&settings, SizeLimit::for_memory(maxmemory, machine.container_memory));
+            data_settings(&settings, SizeLimit::for_memory(configured, machine.container_memory));
         let atomic_memory_limit = data.memory_limit.at_least(ATOMIC_BYTES_MIN);
         let script_limits = [to_usize(settings.script_memory_limit), atomic_memory_limit.bytes];
         let client_limit = settings.maxmemory_clients.to_bytes(maxmemory);
@@ -107,9 +115,16 @@ impl LiveSettings {
             output_limit: settings.client_output_buffer_limit.normal,
             machine,
             maxmemory,
-            eviction_policy: Policy::from_name(settings.maxmemory_policy),
+            is_limited_by_container: container_limit.is_some(),
+            eviction_policy: Policy::from_name(settings.maxmemory_policy)
+                .filter(|_| container_limit.is_none()),
             settings,
         }
+    }
+
+    /// The name of the `maxmemory-policy` in effect.
+    pub fn policy_name(&self) -> &'static str {
+        if self.is_limited_by_container { "noeviction" } else { self.settings.maxmemory_policy }
     }
 }
 

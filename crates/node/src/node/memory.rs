@@ -2,6 +2,7 @@
 
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 
+use slotward_config::MemoryPlan;
 use slotward_node_base::platform::clock;
 use slotward_node_base::platform::machine::Machine;
 use slotward_node_base::platform::memory::{self, human_bytes};
@@ -250,19 +251,27 @@ impl Node {
         }
     }
 
-    /// Logs a warning if `maxmemory` does not keep the node within its container's limit.
+    /// Logs the limit that the container imposes, or that `maxmemory` leaves too little of it free.
     pub fn warn_about_container_limit(&self) {
         let live = self.live.load();
-        let Some(limit) = live.machine.container_memory else { return };
-        let cause = match live.maxmemory {
-            0 => "is not set".to_owned(),
-            bytes if bytes <= slotward_system::safe_maxmemory(limit) => return,
-            bytes => format!("is {}", human_bytes(bytes)),
-        };
-        tracing::warn!(
-            "The container's memory limit is {} and maxmemory {cause}, so the OOM killer may \
-             terminate this node. Consider maxmemory 70%",
-            human_bytes(limit)
-        );
+        let Some(container) = live.machine.container_memory else { return };
+        let planned = MemoryPlan::of(&live.settings).maxmemory(container);
+        if live.is_limited_by_container {
+            tracing::warn!(
+                "The container's memory limit is {} and maxmemory is not set below it, so writes \
+                 are refused at {}. To evict keys there, set maxmemory {}mb and a maxmemory-policy",
+                human_bytes(container),
+                human_bytes(planned),
+                planned >> 20
+            );
+        } else if live.maxmemory > planned {
+            tracing::warn!(
+                "The container's memory limit is {} and maxmemory is {}, so the OOM killer may \
+                 terminate this node in a snapshot or full sync. Raise that limit, or set maxmemory {}mb",
+                human_bytes(container),
+                human_bytes(live.maxmemory),
+                planned >> 20
+            );
+        }
     }
 }

@@ -86,7 +86,7 @@ pub(super) fn start(
     let keyspace = node.keyspace.new_staging();
     let live = node.live.load_full();
     spawn(move |is_cancelled| {
-        let mut is_overflowing = false;
+        let mut overflow: Option<CapacityError> = None;
         let next = || {
             let is_needed =
                 |it: &mut RoomMaker| memory::allocated() > it.ceiling || node.is_storage_full();
@@ -94,11 +94,11 @@ pub(super) fn start(
                 room_maker.make_room(current.clone())?;
             }
             node.replication.work_steps.fetch_add(1, Ordering::Relaxed);
-            is_overflowing |= node.is_overflowing();
-            if is_overflowing || is_cancelled() { None } else { chunks() }
+            overflow = overflow.or(node.check_overflow().err());
+            if overflow.is_some() || is_cancelled() { None } else { chunks() }
         };
         load(keyspace, &live, ChunkReader::new(next), &current.progress)
-            .map_err(|error| if is_overflowing { CapacityError::Overflowing.into() } else { error })
+            .map_err(|error| overflow.map_or(error, Into::into))
     })
 }
 

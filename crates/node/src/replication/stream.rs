@@ -94,12 +94,14 @@ impl Streaming<'_> {
         loop {
             self.release_buffers_after_backlog();
             let link = self.follower.link();
-            let is_overflowing = self.follower.node.is_overflowing();
-            if is_overflowing && !std::mem::replace(&mut has_logged_overflow, true) {
-                tracing::error!("replication is paused: {}", CapacityError::Overflowing);
+            let overflow = self.follower.node.check_overflow().err();
+            if let Some(error) = overflow
+                && !std::mem::replace(&mut has_logged_overflow, true)
+            {
+                tracing::error!("replication is paused: {error}");
             }
             // A replica cannot refuse writes, so its stream waits until it can store them.
-            let is_paused = is_overflowing || self.follower.node.is_storage_stalled();
+            let is_paused = overflow.is_some() || self.follower.node.is_storage_stalled();
             let has_progress =
                 self.follower.node.replication.log.end() > self.last_ack.get().offset;
             tokio::select! {

@@ -29,6 +29,16 @@ pub fn current(node: &Node) -> (u64, SharedSettings) {
     (shared_state.version, SharedSettings::parse(&String::from_utf8_lossy(&shared_state.payload)))
 }
 
+/// Returns this node's own values of those settings among `names` that can be shared.
+pub fn local(node: &Node, names: &[String]) -> SharedSettings {
+    let mut values = SharedSettings::default();
+    let config = node.config.current.lock().local();
+    for (name, value) in config.get(names) {
+        let _not_sharable = values.set(name, &value);
+    }
+    values
+}
+
 /// Changes the shared settings on behalf of `author`. Returns once this node has applied them.
 ///
 /// # Errors
