@@ -2,6 +2,7 @@
 runs it on a real cluster."""
 
 import os
+import re
 import shlex
 import shutil
 
@@ -75,6 +76,10 @@ def test_rendered_manifests_are_valid(name):
     ({"replica": 1}, "additional properties 'replica' not allowed"),
     ({"storage": {"size": "8"}}, "'/storage/size'"),
     ({"settings": {"port": 7000}}, "settings.port: the chart sets this itself"),
+    ({"settings": {"unixsocketperm": 0o770}}, "settings.unixsocketperm was read by YAML as 504: put its value in"),
+    ({"settings": {"shard-name": 1.10}}, "settings.shard-name was read by YAML as 1.1"),
+    ({"settings": {"hz": 12345678901234567891}}, "settings.hz was read by YAML"),
+    ({"sentinels": {"settings": {"tls-auth-clients-user": False}}}, "sentinels.settings.tls-auth-clients-user was"),
     ({"resources": {"limits": {"memory": "much"}}}, "'much' is no amount of memory"),
     ({"masterService": {"enabled": True}, "settings": {"proxy-port": 1}}, "sets the proxy ports itself"),
     ({"backup": {"store": "s3://a/b"}, "restore": {"store": "s3://a/b/"}}, "backup.store equals restore.store"),
@@ -144,6 +149,36 @@ def test_maxmemory_follows_the_limit():
                                  (2 << 30, 50, 1 << 30)]:
         objects = render({"resources": {"limits": {"memory": limit}}, "maxmemoryPercent": percent})
         assert f"maxmemory {want}\n" in objects["ConfigMap", "prod-slotward"]["data"]["slotward.conf"], limit
+
+
+@needs_helm
+def test_an_upgrade_first_checks_that_the_keys_fit():
+    settings = {"maxmemory": "25%", "maxmemory-policy": "allkeys-lru"}
+    hook = render({"resources": {"limits": {"memory": "2G"}}, "settings": settings})["Job", "prod-slotward-shrink"]
+    assert "pre-upgrade" in hook["metadata"]["annotations"]["helm.sh/hook"]
+    command = hook["spec"]["template"]["spec"]["containers"][0]["command"]
+    assert command[-2:] == ["--next-maxmemory=500000000", "--next-maxmemory-policy=allkeys-lru"]
+
+
+@needs_helm
+def test_settings_reach_the_node_as_typed():
+    settings = {"bf-error-rate": 0.001, "ts-ignore-max-val-diff": 0.5, "maxmemory": 4_000_000_000, "zone": "1.10"}
+    lines = render({"settings": settings})["ConfigMap", "prod-slotward"]["data"]["slotward.conf"].splitlines()
+    assert {f"{name} {value}" for name, value in settings.items()} <= set(lines)
+
+
+def test_the_chart_knows_the_settings_that_take_text():
+    operator = (ROOT / "crates/operator/src/settings.rs").read_text()
+    scalars = re.findall(r'"(.+)"', operator.split("const SCALAR_TEXTS")[1].split(";")[0])
+    names = set()
+    for line in (ROOT / "docs/reference/configuration.md").read_text().splitlines():
+        cells = line.split(" | ")
+        if line.startswith("| `") and re.match("text|octal|a (name|list|repeatable)|off,", cells[3]):
+            names.update(re.findall("`(.+?)`", cells[0]))
+    expected = "".join(f"{name}\n" for name in sorted(names.difference(scalars)))
+    if os.environ.get("UPDATE"):
+        (FILES / "text-settings.txt").write_text(expected)
+    assert (FILES / "text-settings.txt").read_text() == expected, "run this with UPDATE=1"
 
 
 @needs_helm

@@ -34,7 +34,8 @@ pub(crate) struct Spec {
     replicas: usize,
     rebalance: bool,
     #[serde(default)]
-    allow_eviction: bool,
+    pub(crate) allow_eviction: bool,
+    /// With 0, `maxmemory` follows the memory plan.
     pub(crate) maxmemory_percent: u64,
     #[serde(flatten)]
     nodes: Pods,

@@ -2,7 +2,9 @@
 
 use anyhow::ensure;
 use serde_json::Value;
-use slotward_config::{Role, Sources};
+use slotward_config::{
+    BytesOrPercent, Config, Kind, LimitChange, MemoryPlan, Role, Setting, Sources,
+};
 
 use crate::resource::{Cluster, Component, Invalid, Mode, bytes};
 
@@ -36,6 +38,14 @@ const RESERVED: &[&str] = &[
     "sentinels",
     "tls-port",
 ];
+/// Settings of a text kind that hold a number, or yes or no.
+const SCALAR_TEXTS: &[&str] = &[
+    "bf-error-rate",
+    "cluster-slot-stats-enabled",
+    "latency-tracking-info-percentiles",
+    "ts-chunk-size-bytes",
+    "ts-ignore-max-val-diff",
+];
 
 pub(crate) fn file_name(component: Component) -> &'static str {
     match component {
@@ -46,6 +56,42 @@ pub(crate) fn file_name(component: Component) -> &'static str {
 
 /// Returns a component's configuration file, after checking that a process would accept it.
 pub(crate) fn file(cluster: &Cluster, component: Component) -> anyhow::Result<String> {
+    Ok(load(cluster, component)?.0)
+}
+
+/// The `maxmemory` and the policy with which nodes would start.
+pub(crate) fn memory_limit(cluster: &Cluster) -> anyhow::Result<LimitChange> {
+    let (_, config) = load(cluster, Component::Node)?;
+    let settings = config.settings();
+    let maxmemory = match (settings.maxmemory, container_bytes(cluster)) {
+        (BytesOrPercent::Percent(percent), None) => format!("{percent}%"),
+        (limit, container) => limit.to_bytes(container.unwrap_or(0)).unwrap_or(0).to_string(),
+    };
+    Ok(LimitChange {
+        maxmemory: Some(maxmemory),
+        policy: Some(settings.maxmemory_policy.to_owned()),
+    })
+}
+
+fn container_bytes(cluster: &Cluster) -> Option<u64> {
+    bytes(&cluster.pods(Component::Node).resources["limits"]["memory"])
+}
+
+/// Whether a value still means what was typed. YAML turns `0770` into 504, `1.10` into 1.1 and `off`
+/// into false, which only matters to a setting that takes text.
+fn is_as_typed(row: &Setting, value: &Value) -> bool {
+    match (value, row.kind) {
+        _ if SCALAR_TEXTS.contains(&row.name) => true,
+        (Value::Bool(_), Kind::Choice(choices)) => choices.contains(&"no"),
+        (Value::Bool(_), kind) => matches!(kind, Kind::Bool),
+        (Value::Number(_), Kind::Octal | Kind::Text | Kind::Name | Kind::Words | Kind::Lines) => {
+            false
+        }
+        _ => true,
+    }
+}
+
+fn load(cluster: &Cluster, component: Component) -> anyhow::Result<(String, Config)> {
     let mut lines = base_lines(cluster, component);
     for (name, value) in &cluster.pods(component).settings {
         let invalid =
@@ -55,6 +101,10 @@ pub(crate) fn file(cluster: &Cluster, component: Component) -> anyhow::Result<St
         ensure!(
             !RESERVED.contains(&row.name) && !is_region_port,
             invalid("is managed by the operator")
+        );
+        ensure!(
+            is_as_typed(row, value),
+            invalid(&format!("was read by YAML as {value}: put its value in quotes"))
         );
         let value = match value {
             Value::Bool(true) => "yes".to_owned(),
@@ -76,7 +126,7 @@ pub(crate) fn file(cluster: &Cluster, component: Component) -> anyhow::Result<St
         read,
     };
     let role = if component == Component::Node { Role::Server } else { Role::Sentinel };
-    slotward_config::load(role.defaults(), sources).map_err(|error| {
+    let config = slotward_config::load(role.defaults(), sources).map_err(|error| {
         let error = error.to_string();
         let cause = Vec::from_iter(error.lines().skip(2)).join(": ");
         Invalid(format!(
@@ -85,7 +135,7 @@ pub(crate) fn file(cluster: &Cluster, component: Component) -> anyhow::Result<St
             cause.trim_start_matches(['>', ' '])
         ))
     })?;
-    Ok(text)
+    Ok((text, config))
 }
 
 fn base_lines(cluster: &Cluster, component: Component) -> Vec<String> {
@@ -132,14 +182,24 @@ fn base_lines(cluster: &Cluster, component: Component) -> Vec<String> {
             "region-ca-cert-file /run/region/ca.crt".to_owned(),
         ]);
     }
-    if let Some(volume_bytes) = spec.tier.as_ref().and_then(|tier| bytes(&tier.size)) {
+    let tier_bytes = spec.tier.as_ref().and_then(|tier| bytes(&tier.size));
+    if let Some(volume_bytes) = tier_bytes {
         // The rest is for the file system.
         lines.extend([
             format!("tier-dir {TIER_PATH}"),
             format!("tier-size {}", volume_bytes * 9 / 10),
         ]);
     }
-    let limit = bytes(&cluster.pods(component).resources["limits"]["memory"]);
-    lines.extend(limit.map(|limit| format!("maxmemory {}", limit / 100 * spec.maxmemory_percent)));
+    let own = &cluster.pods(component).settings;
+    let plan = MemoryPlan {
+        has_aof: own.get("appendonly").is_none_or(|value| *value != false && *value != "no"),
+        has_tier: tier_bytes.is_some() || own.contains_key("tier-dir"),
+        has_region: spec.region.is_some() || own.contains_key("region-port"),
+    };
+    let maxmemory = container_bytes(cluster).map(|limit| match spec.maxmemory_percent {
+        0 => plan.maxmemory(limit),
+        percent => limit / 100 * percent,
+    });
+    lines.extend(maxmemory.map(|limit| format!("maxmemory {limit}")));
     lines
 }

@@ -252,17 +252,52 @@ mod tests {
 
     /// A resource with the schema's defaults.
     fn cluster(tier: &Value, limits: &Value) -> Cluster {
+        cluster_with(&json!({}), tier, limits)
+    }
+
+    fn cluster_with(settings: &Value, tier: &Value, limits: &Value) -> Cluster {
         let storage = json!({"size": "1Gi"});
         let spec = json!({
             "image": "slotward", "mode": "cluster", "masters": 3, "replicas": 1, "rebalance": true,
-            "maxmemoryPercent": 70, "resources": {"limits": limits}, "storage": storage,
+            "maxmemoryPercent": 0, "resources": {"limits": limits}, "storage": storage,
             "sentinels": {"count": 3, "storage": storage, "resources": {}},
             "auth": {"passwordKey": "password", "oldPasswordSeconds": 0},
-            "updates": "automatic", "tier": tier,
+            "updates": "automatic", "tier": tier, "settings": settings,
         });
         let resource = json!({"metadata": {"name": "cache", "namespace": "data"}, "spec": spec});
         let platform = Platform { domain: "cluster.local".to_owned(), is_openshift: false };
         Cluster::parse(&resource, &platform).unwrap()
+    }
+
+    fn with_settings(settings: &Value) -> Cluster {
+        cluster_with(settings, &Value::Null, &json!({"memory": "1Gi"}))
+    }
+
+    #[test]
+    fn maxmemory_follows_the_memory_plan() {
+        for (own, mib) in [
+            (json!({}), 580),
+            (json!({"appendonly": false}), 621),
+            (json!({"maxmemory": "100mb"}), 100),
+        ] {
+            let limit = settings::memory_limit(&with_settings(&own)).unwrap();
+            assert_eq!(limit.maxmemory, Some((mib << 20).to_string()), "{own}");
+        }
+    }
+
+    #[test]
+    fn text_that_yaml_may_have_changed_is_refused() {
+        let file = |own| settings::file(&with_settings(&own), Component::Node);
+        for own in [
+            json!({"unixsocketperm": 504}),
+            json!({"shard-name": 1.1}),
+            json!({"shard-name": true}),
+            json!({"tls-auth-clients-user": false}),
+        ] {
+            assert!(file(own).unwrap_err().to_string().contains("put its value in quotes"));
+        }
+        let text = file(json!({"hz": 20, "appendfsync": false, "shard-name": "1.10"})).unwrap();
+        assert!(text.ends_with("appendfsync no\nhz 20\nshard-name 1.10\n"), "{text}");
     }
 
     #[test]

@@ -9,7 +9,7 @@ masters: 3
 replicas: 1
 # If false, upgrades keep an uneven slot distribution, such as from `slotward cluster rebalance --by memory`.
 rebalance: true
-# If true, slots may move to a master that then evicts keys, as when a full cache is scaled in.
+# If true, a change may make nodes evict keys, as when a full cache is scaled in or gets a lower maxmemory.
 allowEviction: false
 
 auth:
@@ -38,9 +38,9 @@ settings:
   appendonly: "yes"
 #  maxmemory-policy: allkeys-lru
 
-# maxmemory as a percentage of the memory limit below, unless `settings` sets maxmemory. The rest is headroom for
-# buffers, full syncs and fragmentation. Use 60 to cover all of them at once; see docs/operate/production.md#sizing.
-maxmemoryPercent: 70
+# maxmemory as a percentage of the memory limit below, unless `settings` sets maxmemory. With 0, it is the most that
+# leaves room for fragmentation, snapshots and full syncs (docs/operate/guarantees.md#memory): 580 MiB of 1 GiB.
+maxmemoryPercent: 0
 resources:
   requests: {cpu: 100m, memory: 1Gi}
   limits: {memory: 1Gi}

@@ -21,7 +21,7 @@ use crate::resource::{Cluster, Component, Invalid, Platform};
 use crate::revisions::Revisions;
 use crate::rollout::{Rollout, Step};
 use crate::status::{Problem, Reason, Status};
-use crate::{adoption, backups, volumes};
+use crate::{adoption, backups, settings, volumes};
 use observe::Observation;
 
 const HANDOVER_PAUSE: Duration = Duration::from_secs(2);
@@ -143,6 +143,9 @@ impl Reconciler<'_> {
 
         self.check_spec(&snapshot).await?;
         let mut revisions = Revisions::load(cluster, inventory)?;
+        if let Ok(snapshot) = &snapshot {
+            self.check_memory_limit(&revisions, snapshot).await?;
+        }
         let window = cluster.spec.maintenance_window.as_ref();
         let rollout = Rollout {
             pods: &inventory.pods,
@@ -200,6 +203,24 @@ impl Reconciler<'_> {
             credentials::tls_client(api, cluster, &region.secret_name).await?;
         }
         Ok(())
+    }
+
+    /// Refuses an update of the nodes after which their keys would exceed `maxmemory`.
+    async fn check_memory_limit(
+        &self,
+        revisions: &Revisions<'_>,
+        snapshot: &Snapshot,
+    ) -> anyhow::Result<()> {
+        let nodes = revisions.state(Component::Node);
+        if self.cluster.spec.allow_eviction || nodes.last_good.is_none_or(|it| it == nodes.desired)
+        {
+            return Ok(());
+        }
+        let next = settings::memory_limit(self.cluster)?;
+        let snapshot = snapshot.clone();
+        let outcome =
+            self.cache.admin.run(move |admin| admin.check_restart(&snapshot, &next)).await;
+        outcome.map_err(|error| Invalid(error.to_string()).into())
     }
 
     /// The steps that need the cluster's status.

@@ -48,7 +48,7 @@ spec:
                 masters: {type: integer, minimum: 1, maximum: 1000, default: 3, description: Shards in cluster mode.}
                 replicas: {type: integer, minimum: 0, maximum: 10, default: 1, description: Replicas per master.}
                 rebalance: {type: boolean, default: true, description: Whether to keep the slot counts even.}
-                allowEviction: {type: boolean, default: false, description: Whether slots may move to a master that then evicts keys.}
+                allowEviction: {type: boolean, default: false, description: Whether moved slots or a lower maxmemory may make nodes evict keys.}
                 settings: &settings
                   description: Configuration settings by name. A change starts a rolling update.
                   type: object
@@ -65,11 +65,11 @@ spec:
                       type: array
                       items: {type: object, x-kubernetes-preserve-unknown-fields: true}
                 maxmemoryPercent:
-                  description: maxmemory as a percentage of the memory limit, unless it is in settings.
+                  description: maxmemory as a percentage of the memory limit, unless it is in settings. With 0, the most that leaves room for fragmentation, snapshots and full syncs.
                   type: integer
-                  minimum: 1
+                  minimum: 0
                   maximum: 100
-                  default: 70
+                  default: 0
                 storage:
                   description: Each node's volume. It is retained when the resource is deleted.
                   type: object

@@ -49,10 +49,46 @@ helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
 {{- mulf (float64 $number) (get $units $unit) | floor | int64 }}
 {{- end }}
 
-{{/* Renders settings as configuration file lines. */}}
+{{/* Renders settings as configuration file lines. YAML turns 0770 into 504, 1.10 into 1.1 and off into false, so a
+setting that takes text must be a string. Numbers are exact up to 2^53. */}}
 {{- define "slotward.settings" -}}
-{{- range $name, $value := . }}
-{{ $name }} {{ if kindIs "bool" $value }}{{ ternary "yes" "no" $value }}{{ else if eq (toString $value) "" }}""{{ else if kindIs "float64" $value }}{{ int64 $value }}{{ else }}{{ $value }}{{ end }}
+{{- $texts := .root.Files.Lines "files/text-settings.txt" }}
+{{- range $name, $value := .settings }}
+{{- $isInexact := and (kindIs "float64" $value) (ge (float64 $value) 9007199254740992.0) }}
+{{- if and (not (kindIs "string" $value)) (or (has $name $texts) $isInexact) }}
+{{- fail (printf "\n\n%s.%s was read by YAML as %s: put its value in quotes, or use --set-string." $.path $name (toJson $value)) }}
+{{- end }}
+{{ $name }} {{ if kindIs "bool" $value }}{{ ternary "yes" "no" $value }}{{ else if kindIs "string" $value }}{{ $value | default "\"\"" }}{{ else }}{{ toJson $value }}{{ end }}
+{{- end }}
+{{- end }}
+
+{{/* The nodes' maxmemory; empty without one. By default it follows the memory table in docs/operate/guarantees.md, in
+thousandths of maxmemory and MiB, as a node does. */}}
+{{- define "slotward.maxmemory" -}}
+{{- $settings := .Values.settings }}
+{{- $limit := dig "limits" "memory" "" .Values.resources }}
+{{- $bytes := $limit | default "0" | include "slotward.bytes" | int64 }}
+{{- if hasKey $settings "maxmemory" }}
+{{- $own := toJson $settings.maxmemory | trimAll "\"" }}
+{{- if and $limit (regexMatch "^[0-9]+%$" $own) }}{{ mul (div $bytes 100) (trimSuffix "%" $own | atoi) }}{{ else }}{{ $own }}{{ end }}
+{{- else if and $limit .Values.maxmemoryPercent }}
+{{- div (mul $bytes .Values.maxmemoryPercent) 100 }}
+{{- else if $limit }}
+{{- $share := add 1250 70 250 }}
+{{- $fixed := add 32 8 8 }}
+{{- if has (get $settings "appendonly" | toString | lower) (list "yes" "true") }}
+{{- $fixed = add $fixed 64 }}
+{{- end }}
+{{- if or (include "slotward.tier" .) (hasKey $settings "tier-dir") }}
+{{- $share = add $share 10 }}
+{{- $fixed = add $fixed 8 }}
+{{- end }}
+{{- if or (include "slotward.region" .) (hasKey $settings "region-port") }}
+{{- $share = add $share 250 }}
+{{- $fixed = add $fixed 32 }}
+{{- end }}
+{{- $mib := div $bytes 1048576 }}
+{{- mul (max (div (mul (sub $mib $fixed) 1000) $share) (div $mib 4) 1) 1048576 }}
 {{- end }}
 {{- end }}
 
@@ -191,7 +227,7 @@ securityContext:
 {{- with .Values.image.pullSecrets }}
 imagePullSecrets:
   {{- range . }}
-  - name: {{ . }}
+  - name: {{ quote . }}
   {{- end }}
 {{- end }}
 {{- with .Values.nodeSelector }}
@@ -201,7 +237,7 @@ nodeSelector: {{- toYaml . | nindent 2 }}
 tolerations: {{- toYaml . | nindent 2 }}
 {{- end }}
 {{- with .Values.priorityClassName }}
-priorityClassName: {{ . }}
+priorityClassName: {{ quote . }}
 {{- end }}
 {{- end }}
 

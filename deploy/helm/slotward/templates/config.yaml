@@ -1,9 +1,8 @@
 {{- /* The configuration files, as `data` of a YAML document. */}}
 {{- define "slotward.config" }}
 {{- $settings := deepCopy .Values.settings }}
-{{- $limit := dig "limits" "memory" "" .Values.resources }}
-{{- if and $limit (not (hasKey $settings "maxmemory")) }}
-{{- $_ := set $settings "maxmemory" (div (mul (include "slotward.bytes" $limit | int64) .Values.maxmemoryPercent) 100 | toString) }}
+{{- with include "slotward.maxmemory" . }}
+{{- if not (hasKey $settings "maxmemory") }}{{ $_ := set $settings "maxmemory" . }}{{ end }}
 {{- end }}
 data:
   slotward.conf: |
@@ -29,11 +28,11 @@ data:
     {{- if eq .Values.mode "cluster" }}
     cluster-enabled yes
     {{- end }}
-    {{- include "slotward.settings" $settings | trim | nindent 4 }}
+    {{- include "slotward.settings" (dict "root" . "path" "settings" "settings" $settings) | trim | nindent 4 }}
   sentinel.conf: |
     {{- include "slotward.ports" (dict "root" . "port" 26379) | trim | nindent 4 }}
     seeds {{ include "slotward.sentinels" . }}
-    {{- include "slotward.settings" .Values.sentinels.settings | trim | nindent 4 }}
+    {{- include "slotward.settings" (dict "root" . "path" "sentinels.settings" "settings" .Values.sentinels.settings) | trim | nindent 4 }}
 {{- end }}
 {{- include "slotward.check" . }}
 {{- $name := include "slotward.fullname" . }}

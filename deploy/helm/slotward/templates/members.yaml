@@ -13,6 +13,16 @@
 {{- $set := lookup "apps/v1" "StatefulSet" $.Release.Namespace (printf "%s-%s" $name $component) }}
 {{- if or (not $set) (gt (int $set.spec.replicas) (int $count)) }}{{ $mayShrink = true }}{{ end }}
 {{- end }}
+{{- /* It also runs before the memory limit or its policy changes, to check that the keys fit. */}}
+{{- $nodes := lookup "apps/v1" "StatefulSet" .Release.Namespace (printf "%s-node" $name) }}
+{{- $installed := dig "spec" "template" "metadata" "annotations" "slotward.dev/settings" "" $nodes }}
+{{- $desired := index (include "slotward.config" . | fromYaml).data "slotward.conf" }}
+{{- $pattern := "(?m)^maxmemory(-policy)? .*$" }}
+{{- $changesMemory := not (deepEqual (regexFindAll $pattern $installed -1) (regexFindAll $pattern $desired -1)) }}
+{{- $hook := append $command "--before-scale-in" }}
+{{- with include "slotward.maxmemory" . }}
+{{- $hook = concat $hook (list (print "--next-maxmemory=" .) (print "--next-maxmemory-policy=" (get $.Values.settings "maxmemory-policy" | default "noeviction"))) }}
+{{- end }}
 {{- $spec := include "slotward.tool" (dict "root" . "name" "grow" "command" $command) }}
 # Forms the cluster and adds new pods. It is not a hook: with --wait, Helm would wait for the nodes, which need this Job
 # to become ready. Each revision has its own Job.
@@ -25,16 +35,17 @@ spec:
   backoffLimit: 20
   template: {{- $spec | nindent 4 }}
 ---
-# Takes slots, roles and votes off the pods that will be deleted. It fails if it cannot confirm that.
+# Takes slots, roles and votes off the pods that will be deleted. It fails if it cannot confirm that, or if
+# the keys exceed the new maxmemory.
 apiVersion: batch/v1
 kind: Job
 metadata:
   name: {{ $name }}-shrink
   labels: {{- include "slotward.labels" . | nindent 4 }}
   annotations:
-    helm.sh/hook: {{ if $mayShrink }}pre-upgrade,{{ end }}pre-rollback
+    helm.sh/hook: {{ if or $mayShrink $changesMemory }}pre-upgrade,{{ end }}pre-rollback
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
     helm.sh/hook-output-log-policy: hook-failed
 spec:
   backoffLimit: 6
-  template: {{- include "slotward.tool" (dict "root" . "name" "shrink" "isHook" true "command" (append $command "--before-scale-in")) | nindent 4 }}
+  template: {{- include "slotward.tool" (dict "root" . "name" "shrink" "isHook" true "command" $hook) | nindent 4 }}
