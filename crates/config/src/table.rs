@@ -315,7 +315,8 @@ settings! {
     loadmodule: Lines = "loadmodule", "" => row(Kind::Lines).at_start();
 
     // Memory.
-    /// Memory limit, in bytes or as a percentage of the container's or machine's memory; 0 is unlimited.
+    /// Memory limit, in bytes or as a percentage of the container's or machine's memory. With 0, only a
+    /// [container](../operate/memory.md#containers) limits it.
     maxmemory: BytesOrPercent = "maxmemory", "0" => row(MemoryLimit);
     /// Defragment when resident memory exceeds `maxmemory`, even without `activedefrag`.
     maxmemory_defrag: bool = "maxmemory-defrag", "yes" => row(Bool);

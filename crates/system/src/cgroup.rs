@@ -10,11 +10,6 @@ pub fn cgroup_memory_limit() -> Option<u64> {
     memory_limit(read)
 }
 
-/// The highest `maxmemory` that leaves room for fragmentation and buffers.
-pub fn safe_maxmemory(available_bytes: u64) -> u64 {
-    available_bytes / 5 * 4
-}
-
 fn memory_limit(read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
     let groups = read(Path::new("/proc/self/cgroup"))?;
     let mounts = read(Path::new("/proc/self/mountinfo"))?;

@@ -19,7 +19,7 @@ mod replace;
 mod seccomp;
 mod writeback;
 
-pub use cgroup::{cgroup_memory_limit, safe_maxmemory};
+pub use cgroup::cgroup_memory_limit;
 pub use descriptors::{
     DescriptorReserve, SpareDescriptor, has_pending_connection, open_files_limit, raise_open_files,
 };
