@@ -153,8 +153,7 @@ def test_a_key_that_has_become_another_type_since_the_scan_is_kept(start_node):
         eventually(lambda: client.check("DBSIZE") < 40, "the first deletions")
         replaced = client.check("EVAL", replace, 0)
         deletion.result()
-    # One key can be between its check and its deletion.
-    assert client.check("DBSIZE") >= replaced - 1
+    assert client.check("DBSIZE") == replaced
 
 
 def test_a_restricted_user_deletes_only_its_own_keys(start_node):

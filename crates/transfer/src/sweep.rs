@@ -13,6 +13,7 @@ use std::num::NonZeroU32;
 use std::time::{Duration, Instant};
 
 use serde::Serialize;
+use slotward_client::cluster::Request;
 use slotward_resp::info::field;
 use slotward_resp::{ErrorCode, Value};
 use slotward_topology::SlotRanges;
@@ -34,6 +35,10 @@ const BATCH_KEYS_MAX: usize = 1000;
 const BATCHES_PER_SECOND: u32 = 20;
 /// How long the end of a sweep waits for replicas.
 const REPLICA_TIMEOUT_MS: &[u8] = b"5000";
+/// Checks the type and changes the key in one step, so that no client can replace it in between.
+const IF_TYPE: &[u8] =
+    b"if redis.call('TYPE', KEYS[1]).ok:lower() ~= ARGV[1]:lower() then return 0 end \
+    return redis.pcall(ARGV[2], KEYS[1], unpack(ARGV, 3))";
 
 /// What a sweep does to each key.
 #[derive(Debug, Clone, Copy)]
@@ -274,9 +279,8 @@ impl Sweep {
             tokio::time::sleep_until(start.into()).await;
             self.next_batch_at = start + Duration::from_secs(keys.len() as u64) / rate.get();
         }
-        let keys = self.keep_selected_type(keys).await?;
         let arguments: Vec<&[u8]> = arguments.iter().map(String::as_bytes).collect();
-        let requests: Vec<_> = keys.iter().map(|key| key_command(name, key, &arguments)).collect();
+        let requests: Vec<_> = keys.iter().map(|key| self.request(name, key, &arguments)).collect();
         let replies = self.router.read(&requests).await?;
         // The commands after a failed one have run too.
         let changed = replies.iter().filter(|reply| reply.as_integer() == Some(1)).count();
@@ -291,15 +295,17 @@ impl Sweep {
         Ok(keys)
     }
 
-    /// Drops the keys that have become another type while they were queued.
-    async fn keep_selected_type(&mut self, keys: Vec<Vec<u8>>) -> Result<Vec<Vec<u8>>, Error> {
-        let Selection::Matching { type_name: Some(wanted), .. } = self.selection.clone() else {
-            return Ok(keys);
+    /// The request that runs a command on a key, if the key still has the selected type.
+    fn request(&self, name: &str, key: &[u8], arguments: &[&[u8]]) -> Request {
+        let Selection::Matching { type_name: Some(wanted), .. } = &self.selection else {
+            return key_command(name, key, arguments);
         };
-        self.keep_if("TYPE", keys, |reply| reply.as_str() == Some(&wanted)).await
+        let head: [&[u8]; _] = [b"EVAL", IF_TYPE, b"1", key, wanted.as_bytes(), name.as_bytes()];
+        Request::new(key, &[&head[..], arguments].concat())
     }
 
-    /// Drops the keys that the condition of `EXPIRE` would skip.
+    /// Drops the keys that the condition of `EXPIRE` would skip. Keys that the user may not read are
+    /// kept.
     async fn keep_changeable(&mut self, keys: Vec<Vec<u8>>) -> Result<Vec<Vec<u8>>, Error> {
         let Action::Expire { seconds, condition: Some(condition) } = self.action else {
             return Ok(keys);
@@ -308,21 +314,10 @@ impl Sweep {
             TtlCondition::HasNone => ttl == -1,
             TtlCondition::IsLonger => ttl == -1 || ttl > seconds.cast_signed(),
         };
-        self.keep_if("TTL", keys, |reply| reply.as_integer().is_some_and(is_met)).await
-    }
-
-    /// Runs a command on each key, and keeps those with a wanted reply. Keys that the user may not
-    /// read are kept too, so that the change reports them.
-    async fn keep_if(
-        &mut self,
-        command: &'static str,
-        keys: Vec<Vec<u8>>,
-        is_wanted: impl Fn(&Value) -> bool,
-    ) -> Result<Vec<Vec<u8>>, Error> {
-        let requests: Vec<_> = keys.iter().map(|key| key_command(command, key, &[])).collect();
+        let requests: Vec<_> = keys.iter().map(|key| key_command("TTL", key, &[])).collect();
         let mut kept = Vec::new();
         for (key, reply) in keys.into_iter().zip(self.router.read(&requests).await?) {
-            if is_key_denied(&reply) || is_wanted(&checked(reply)?) {
+            if is_key_denied(&reply) || checked(reply)?.as_integer().is_some_and(is_met) {
                 kept.push(key);
             } else {
                 self.counts.found -= 1;
