@@ -1,6 +1,7 @@
 """`slotward export` and `slotward import`. The route matrix checks every type."""
 
 import concurrent.futures
+import functools
 import json
 import os
 import re
@@ -28,14 +29,20 @@ def strings(count, value="v"):
     return "".join(json.dumps({"key": f"k{n}", "type": "string", "value": value}) + "\n" for n in range(count))
 
 
-def names(lines):
-    return {json.loads(line)["key"] for line in lines.splitlines()}
+def records(export):
+    header, *lines, trailer = export.splitlines()
+    assert (header, trailer) == ('{"export":"begin"}', '{"export":"end"}')
+    return lines
+
+
+def names(export):
+    return {json.loads(line)["key"] for line in records(export)}
 
 
 def test_documented_lines_round_trip_in_another_database(start_node):
     node = start_node()
     assert "Imported 7 keys" in tool(node, "import", "-", "--db", 3, input=EXAMPLE)[1]
-    assert sorted(tool(node, "export", "--db", 3)[0].splitlines()) == sorted(EXAMPLE.splitlines())
+    assert sorted(records(tool(node, "export", "--db", 3)[0])) == sorted(EXAMPLE.splitlines())
     assert names(tool(node, "export", "--db", 3, "--type", "string", "--pattern", "*t*")[0]) == {"motd"}
     assert "Other databases" in tool(node, "export")[1]
 
@@ -43,7 +50,7 @@ def test_documented_lines_round_trip_in_another_database(start_node):
 def test_redis_accepts_and_returns_the_same_lines(start_redis):
     server, lines = start_redis(), [*EXAMPLE.splitlines()[:5], '{"key":"h","type":"hash","value":{"a":"b"}}']
     tool(server, "import", "-", input="\n".join(lines))
-    assert sorted(tool(server, "export")[0].splitlines()) == sorted(lines)
+    assert sorted(records(tool(server, "export")[0])) == sorted(lines)
 
 
 def test_existing_keys_are_kept_unless_replaced(start_node):
@@ -148,7 +155,7 @@ def test_a_hash_whose_fields_are_replaced_meanwhile_is_exported(start_node):
         writer = pool.submit(write, Connection(node.port))
         try:
             for _ in range(5):
-                assert list(json.loads(tool(node, "export")[0])["value"].values()) == ["v"]
+                assert list(json.loads(*records(tool(node, "export")[0]))["value"].values()) == ["v"]
         finally:
             stop.set()
         writer.result()
@@ -186,7 +193,7 @@ def test_transfers_follow_slot_moves_and_failovers(replicated_cluster):
         cluster.wait_healthy()
         cluster.master_of("c").kill()
         exported += exporting.stdout.read()
-    assert exporting.returncode == 0 and names(exported) == names(lines)
+    assert exporting.returncode == 0 and names(exported) == {f"k{n}" for n in range(6000)}
 
     first.call("ACL", "SETUSER", "reader", "on", ">secret", "~k1??", "+@read")
     eventually(lambda: all("reader" in node.call("ACL", "USERS") for node in cluster.nodes if node.alive()), "the user")
@@ -207,6 +214,26 @@ def test_a_reader_notices_a_slot_that_moves_key_by_key(start_node):
     source.call("CLUSTER", "SETSLOT", 3300, "MIGRATING", target.call("CLUSTER", "MYID"))
     source.call("MIGRATE", HOST, target.port, "{b}moves", 0, 30000)
     assert "slot 3300 is being moved key by key" in tool(source, *export, status=1)[1]
+
+
+def test_a_slot_that_moves_key_by_key_during_an_export_is_complete(start_node):
+    source, target = nodes = [start_node("--cluster-enabled", "yes") for _ in range(2)]
+    join(nodes)
+    # The tags "f", "b" and "a" belong to the slots 3168, 3300 and 15495. The full pipe suspends the export.
+    keys = [f"{{{tag}}}{n}" for tag in "fa" for n in range(1500)]
+    for node, part in ((source, keys[:1500]), (target, keys[1500:]), (source, ["{b}moves"])):
+        eventually(functools.partial(node.call, "MSET", *(word for key in part for word in (key, "x" * 200))), "writes")
+    with start(source, "export", stdout=subprocess.PIPE) as exporting:
+        exported = exporting.stdout.readline()
+        target.call("CLUSTER", "SETSLOT", 3300, "IMPORTING", source.call("CLUSTER", "MYID"))
+        source.call("CLUSTER", "SETSLOT", 3300, "MIGRATING", target.call("CLUSTER", "MYID"))
+        source.call("MIGRATE", HOST, target.port, "{b}moves", 0, 30000)
+        while '"{a}' not in exported[-300:]:
+            exported += exporting.stdout.readline() or pytest.fail("the export has ended early")
+        for node in (target, source):
+            node.call("CLUSTER", "SETSLOT", 3300, "NODE", target.call("CLUSTER", "MYID"))
+        exported += exporting.stdout.read()
+    assert exporting.returncode == 0 and '"{b}moves"' in exported
 
 
 def test_idle_shard_does_not_time_out(start_node):

@@ -283,8 +283,11 @@ fn write_hello(call: &mut NodeCall<'_>) {
         if call.live.settings.cluster_enabled && !is_proxied { "cluster" } else { "standalone" };
     let role = if call.node.role.load().is_master() || is_proxied { "master" } else { "replica" };
     let zone = &call.live.settings.zone;
+    // `slotward export` must know, also as a user without `INFO`. Other clients get Redis's fields.
+    let reports_encryption = slotward_encryption::key_store().is_enabled()
+        && call.conn.client.names.lock().name == slotward_client::NAME_TOOL[3];
     let reply = &mut *call.reply;
-    reply.map(7 + usize::from(!zone.is_empty()));
+    reply.map(7 + usize::from(!zone.is_empty()) + usize::from(reports_encryption));
     for (field, value) in [("server", "redis"), ("version", slotward_types::REDIS_VERSION)] {
         reply.bulk(field.as_bytes());
         reply.bulk(value.as_bytes());
@@ -302,5 +305,9 @@ fn write_hello(call: &mut NodeCall<'_>) {
     if !zone.is_empty() {
         reply.bulk(b"availability_zone");
         reply.bulk(zone.as_bytes());
+    }
+    if reports_encryption {
+        reply.bulk(b"encrypted");
+        reply.integer(1);
     }
 }

@@ -3,15 +3,16 @@
 use std::collections::VecDeque;
 
 use serde::Serialize;
-use slotward_resp::info::fields;
+use slotward_resp::info::{field, fields};
 use slotward_resp::{ErrorCode, KnownError, Value};
 use slotward_types::slot_of;
 
 use crate::encode::encode;
+use crate::frame::{HEADER, TRAILER};
 use crate::import::evicted_keys;
 use crate::memory::NodeMemory;
 use crate::record::{Content, Expiry, Record};
-use crate::router::{Router, checked, key_command};
+use crate::router::{Router, checked, key_command, lookup};
 use crate::scan::{Scan, Selection};
 use crate::{Error, read};
 
@@ -41,6 +42,9 @@ pub struct Exporter {
     queue: VecDeque<QueuedKey>,
     /// Compaction rules come last, because they need both of their keys.
     rule_lines: String,
+    /// The header, until the first chunk takes it.
+    header: &'static str,
+    is_finished: bool,
     evicted_at_start: u64,
     counts: ExportCounts,
     chunk_bytes: usize,
@@ -74,6 +78,8 @@ impl Exporter {
             scan,
             queue: VecDeque::new(),
             rule_lines: String::new(),
+            header: HEADER,
+            is_finished: false,
             counts: ExportCounts::default(),
         })
     }
@@ -86,6 +92,19 @@ impl Exporter {
         self.guards_caches =
             self.router.memories().await?.iter().any(NodeMemory::evicts_for_replies);
         Ok(())
+    }
+
+    /// Whether a master encrypts its files.
+    ///
+    /// # Errors
+    /// If a master is unreachable.
+    pub async fn is_source_encrypted(&mut self) -> Result<bool, Error> {
+        // Every user may send `HELLO`, but nodes before version 0.6 tell only through `INFO`.
+        let greetings = self.router.broadcast(&[b"HELLO", b"2"]).await?;
+        let infos = self.router.broadcast(&[b"INFO", b"encryption"]).await?;
+        let is_enabled = |info| field(info, "encryption_enabled") == Some("1");
+        Ok(greetings.iter().any(|reply| lookup(reply, "encrypted").is_some())
+            || infos.iter().filter_map(Value::as_str).any(is_enabled))
     }
 
     /// The progress so far.
@@ -110,6 +129,10 @@ impl Exporter {
     /// # Errors
     /// If the export cannot be completed.
     pub async fn next_chunk(&mut self) -> Result<Option<String>, Error> {
+        if self.is_finished {
+            return Ok(None);
+        }
+        let mut lines = std::mem::take(&mut self.header).to_owned();
         if self.queue.is_empty() {
             match self.scan.next(&mut self.router).await? {
                 Some(keys) => self.enqueue(keys).await?,
@@ -118,9 +141,8 @@ impl Exporter {
                     let evicted = evicted_keys(&mut self.router).await.unwrap_or_default();
                     self.counts.evicted =
                         evicted.iter().sum::<u64>().saturating_sub(self.evicted_at_start);
-                    return Ok(
-                        Some(std::mem::take(&mut self.rule_lines)).filter(|it| !it.is_empty())
-                    );
+                    self.is_finished = true;
+                    return Ok(Some(lines + &self.rule_lines + TRAILER));
                 }
             }
         }
@@ -136,7 +158,6 @@ impl Exporter {
             }
         }
         self.counts.exported += records.len() as u64;
-        let mut lines = String::new();
         records.into_iter().for_each(|record| encode(&record, &mut lines));
         Ok(Some(lines))
     }
@@ -152,6 +173,10 @@ impl Exporter {
                 continue;
             }
             let type_name = checked(replies[0].clone())?.as_str().unwrap_or_default().to_owned();
+            // The key may have been deleted or replaced since the scan.
+            if type_name == "none" || !self.scan.selects_type(&type_name) {
+                continue;
+            }
             let bytes = replies[1].as_integer().map_or(UNKNOWN_VALUE_BYTES, |bytes| bytes as usize);
             if bytes > self.router.endpoint.value_bytes_max {
                 return Err(Error::TooLarge(key));
@@ -160,9 +185,7 @@ impl Exporter {
                 let master = self.router.master_of(slot_of(&key).get())?.clone();
                 self.router.memory(&master).await?.check(bytes as u64)?;
             }
-            if type_name != "none" {
-                self.queue.push_back(QueuedKey { key, type_name, bytes });
-            }
+            self.queue.push_back(QueuedKey { key, type_name, bytes });
         }
         Ok(())
     }

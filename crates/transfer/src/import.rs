@@ -29,11 +29,8 @@ pub struct Line {
 }
 
 impl Line {
-    /// Parses a line. Returns `None` if it is blank.
-    ///
-    /// # Errors
-    /// [`Error::Line`] if it is invalid.
-    pub fn parse(number: u64, text: &[u8]) -> Result<Option<Line>, Error> {
+    /// Returns `None` if the line is blank.
+    pub(crate) fn parse(number: u64, text: &[u8]) -> Result<Option<Line>, Error> {
         let record = decode(text).map_err(|cause| Error::Line(number, cause))?;
         Ok(record.map(|record| Line { number, record }))
     }

@@ -12,6 +12,7 @@ mod demand;
 mod discovery;
 mod encode;
 mod export;
+mod frame;
 mod import;
 mod memory;
 mod read;
@@ -22,6 +23,7 @@ mod sweep;
 
 pub use discovery::{Master, probe_masters};
 pub use export::{ExportCounts, Exporter};
+pub use frame::LineParser;
 pub use import::{ImportCounts, Importer, Line};
 pub use memory::{KEY_OVERHEAD_BYTES, NoRoom, NodeMemory, parse_slot_stats};
 pub use router::{Endpoint, Router};

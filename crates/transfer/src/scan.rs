@@ -35,8 +35,9 @@ pub(crate) struct Scan {
 }
 
 enum Method {
-    /// `CLUSTERSCAN` follows slots through failovers and moves.
-    BySlot,
+    /// `CLUSTERSCAN` follows slots through failovers and moves, but misses keys that have migrated
+    /// one by one. So the slots that have moved since `masters` was read are scanned `again`.
+    BySlot { masters: Vec<Master>, again: Vec<Slot> },
     /// The same for all slots or for one, and the caller looks out for migrating slots.
     Unchecked(Option<Slot>),
     /// `SCAN` on each master requires an unchanged topology.
@@ -49,7 +50,8 @@ impl Scan {
         if router.layout.is_cluster && matches!(selection, Selection::Matching { .. }) {
             check_slots(router).await?;
             if has_cluster_scan(router).await? {
-                method = Method::BySlot;
+                method =
+                    Method::BySlot { masters: router.layout.masters.clone(), again: Vec::new() };
             }
         }
         Ok(Scan { selection, cursor: b"0".to_vec(), method, is_finished: false })
@@ -82,6 +84,15 @@ impl Scan {
         matches!(&self.selection, Selection::Matching { pattern, .. } if glob_match(pattern, key))
     }
 
+    pub(crate) fn selects_type(&self, name: &str) -> bool {
+        match &self.selection {
+            Selection::Matching { type_name: Some(wanted), .. } => {
+                wanted.eq_ignore_ascii_case(name)
+            }
+            _ => true,
+        }
+    }
+
     /// Returns the next keys, or `None` at the end.
     pub(crate) async fn next(
         &mut self,
@@ -91,9 +102,10 @@ impl Scan {
             return Ok(None);
         }
         let count = COUNT.to_string();
-        let only_slot = match self.method {
+        let only_slot = match &self.method {
             Method::Unchecked(slot) => slot.map(|slot| slot.to_string()),
-            _ => None,
+            Method::BySlot { again, .. } => again.last().map(ToString::to_string),
+            Method::ByNode { .. } => None,
         };
         let mut options: Vec<&[u8]> = vec![b"COUNT", count.as_bytes()];
         options.extend(only_slot.iter().flat_map(|slot| [b"SLOT", slot.as_bytes()]));
@@ -110,7 +122,7 @@ impl Scan {
             }
         }
         let reply = checked(match &self.method {
-            Method::BySlot | Method::Unchecked(_) => {
+            Method::BySlot { .. } | Method::Unchecked(_) => {
                 router.read(&[key_command("CLUSTERSCAN", &self.cursor, &options)]).await?.remove(0)
             }
             Method::ByNode { masters, index } => {
@@ -129,27 +141,45 @@ impl Scan {
     }
 
     async fn on_cursor_end(&mut self, router: &mut Router) -> Result<(), Error> {
-        if matches!(self.method, Method::Unchecked(_)) {
-            self.is_finished = true;
-            return Ok(());
-        }
-        router.refresh().await?;
-        self.is_finished = match &mut self.method {
-            Method::BySlot | Method::Unchecked(_) => true,
-            Method::ByNode { masters, .. }
-                if *masters != router.layout.masters || !router.broken.is_empty() =>
-            {
-                let why =
-                    "a master or its slots changed, so the scan may have missed keys: try again";
-                return Err(Error::Unavailable(why.to_owned()));
+        match &mut self.method {
+            Method::Unchecked(_) => self.is_finished = true,
+            Method::BySlot { masters, again } => {
+                again.pop();
+                if again.is_empty() {
+                    router.refresh().await?;
+                    check_slots(router).await?;
+                    // A migration that has ended just before the check shows only now.
+                    router.refresh().await?;
+                    let before = std::mem::replace(masters, router.layout.masters.clone());
+                    *again = moved_slots(&before, masters).slots().collect();
+                    self.is_finished = again.is_empty();
+                }
             }
             Method::ByNode { masters, index } => {
+                router.refresh().await?;
+                if *masters != router.layout.masters || !router.broken.is_empty() {
+                    let why = "a master or its slots changed, so the scan may have missed keys: try again";
+                    return Err(Error::Unavailable(why.to_owned()));
+                }
                 *index += 1;
-                *index == masters.len()
+                self.is_finished = *index == masters.len();
+                if router.layout.is_cluster {
+                    check_slots(router).await?;
+                }
             }
-        };
-        if router.layout.is_cluster { check_slots(router).await } else { Ok(()) }
+        }
+        Ok(())
     }
+}
+
+fn moved_slots(before: &[Master], now: &[Master]) -> SlotRanges {
+    let mut moved = SlotRanges::full();
+    for old in before {
+        if let Some(new) = now.iter().find(|new| new.address == old.address) {
+            moved.remove(&old.slot_ranges().intersection(&new.slot_ranges()));
+        }
+    }
+    moved
 }
 
 async fn has_cluster_scan(router: &mut Router) -> Result<bool, Error> {

@@ -56,6 +56,9 @@ pub struct Options {
     /// Read a large value even if Redis or Valkey would evict keys for the reply
     #[arg(long)]
     allow_eviction: bool,
+    /// Export even if the servers encrypt their files; an export is not encrypted
+    #[arg(long)]
+    allow_plaintext: bool,
 }
 
 pub(super) fn parse_type(text: &str) -> Result<String, String> {
@@ -74,10 +77,15 @@ pub fn run(access: &Access, options: &Options) -> ExitCode {
 }
 
 async fn export(access: &Access, options: &Options) -> anyhow::Result<()> {
-    let Options { file, pattern, type_name, db, force, allow_eviction } = options;
+    let Options { file, pattern, type_name, db, force, allow_eviction, allow_plaintext } = options;
     let selection =
         Selection::Matching { pattern: bytes_of(pattern), type_name: type_name.clone() };
     let mut exporter = Exporter::start(connect(access, *db).await?, selection).await?;
+    ensure!(
+        *allow_plaintext || !exporter.is_source_encrypted().await?,
+        "the servers encrypt their files, and an export is plaintext: accept that with \
+         --allow-plaintext, or use `slotward backup --recipient`"
+    );
     if !allow_eviction {
         exporter.forbid_eviction().await?;
     }

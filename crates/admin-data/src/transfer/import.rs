@@ -12,7 +12,7 @@ use clap::Args;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use slotward_admin_client::access::Access;
 use slotward_admin_client::stop;
-use slotward_transfer::{Error, ImportCounts, Importer, Line};
+use slotward_transfer::{Error, ImportCounts, Importer, Line, LineParser};
 
 use super::{Meter, connect, interruptible, keys, report};
 
@@ -174,19 +174,35 @@ fn summarize(counts: ImportCounts) {
 
 struct Lines<'f> {
     input: BufReader<InterruptibleFile<'f>>,
+    parser: LineParser,
     number: u64,
 }
 
 impl Lines<'_> {
     fn new(file: &File) -> Lines<'_> {
-        Lines { input: BufReader::with_capacity(1 << 16, InterruptibleFile(file)), number: 0 }
+        Lines {
+            input: BufReader::with_capacity(1 << 16, InterruptibleFile(file)),
+            parser: LineParser::default(),
+            number: 0,
+        }
+    }
+
+    fn check_end(&self) -> anyhow::Result<()> {
+        // An export that fails at its start prints nothing.
+        ensure!(self.number > 0, "the input is empty: check the command that has written it");
+        ensure!(
+            self.parser.unfinished_exports() <= 0,
+            "the export lacks its last line, so it has failed or was cut off: export the keys again. \
+             To import this part anyway, remove its first line"
+        );
+        Ok(())
     }
 
     fn next(&mut self) -> anyhow::Result<Option<Line>> {
         loop {
             let mut text = Vec::new();
             if self.input.by_ref().take(PREFIX_BYTES).read_until(b'\n', &mut text)? == 0 {
-                return Ok(None);
+                return self.check_end().map(|()| None);
             }
             self.number += 1;
             let start =
@@ -196,7 +212,7 @@ impl Lines<'_> {
                     self.input.by_ref().take(LINE_BYTES_MAX).read_until(b'\n', &mut text)?;
                 ensure!((bytes as u64) < LINE_BYTES_MAX, "line {} exceeds 4 GiB", self.number);
             }
-            if let Some(line) = Line::parse(self.number, &text)? {
+            if let Some(line) = self.parser.parse(self.number, &text)? {
                 return Ok(Some(line));
             }
         }

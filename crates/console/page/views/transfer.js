@@ -18,14 +18,16 @@ const PART_BYTES = 1 << 20;
 /** @param {string} shown  The pattern of the key list. @param {string} type */
 export async function exportKeys(shown, type) {
   let pattern = shown || '*';
+  let allowPlaintext = false;
   const agreed = await ask({
     title: 'Export keys',
     action: 'Export',
     body: () => html`
       <label class="field"><span>Pattern</span><input class="mono" required .value=${pattern} @input=${typed((value) => { pattern = value; })}></label>
-      <p class="muted">Saves the matching keys${type ? ` of type ${type}` : ''} in database ${database()} as JSON Lines, with their TTLs.</p>`,
+      <p class="muted">Saves the matching keys${type ? ` of type ${type}` : ''} in database ${database()} as JSON Lines, with their TTLs.</p>
+      <label class="inline"><input type="checkbox" @change=${() => { allowPlaintext = !allowPlaintext; }}>Allow plaintext, even if the servers encrypt their files</label>`,
   });
-  if (agreed) await saveExport({ pattern, type }, 'keys');
+  if (agreed) await saveExport({ pattern, type, allowPlaintext }, 'keys');
 }
 
 /** @param {Record<string, unknown>} selection @param {string} name */
@@ -49,7 +51,7 @@ export async function saveExport(selection, name) {
       refresh();
     }
     if (!status.done) throw new Error('The connection ended early. Use slotward export for an export of more than ten minutes.');
-    if (parts.length) saveFile(new Blob(parts), fileName(name, 'jsonl'));
+    if (status.counts.exported) saveFile(new Blob(parts), fileName(name, 'jsonl'));
   } catch (error) {
     failure = `No file was saved. ${messageOf(error)}`;
   }
@@ -68,6 +70,7 @@ class ImportPass {
   /** @param {File} file @param {{db: number, dryRun: boolean, replace?: boolean}} options */
   async run(file, options) {
     let firstLine = 1;
+    let unfinished = 0;
     try {
       if (!options.dryRun) await allowChanges();
       for await (const part of lineParts(file, PART_BYTES)) {
@@ -76,9 +79,12 @@ class ImportPass {
         for (const name of Object.keys(this.counts)) this.counts[name] += result.counts?.[name] ?? 0;
         if (result.error) throw new Error(result.error);
         this.keys += result.keys;
+        unfinished += result.unfinished;
         firstLine = result.nextLine;
         refresh();
       }
+      if (unfinished > 0) throw new Error('the file lacks the last line of its export, so it is incomplete. Export the keys again.');
+      if (firstLine === 1) throw new Error('the file is empty.');
       this.isComplete = true;
     } catch (error) {
       this.failure = `${options.dryRun ? 'Nothing was imported' : 'The import is incomplete'}: ${messageOf(error)}`;

@@ -2,7 +2,7 @@
 
 use serde_json::json;
 use slotward_http::{Events, Response};
-use slotward_transfer::{Endpoint, Error, Exporter, Importer, Line, Router, Selection};
+use slotward_transfer::{Endpoint, Error, Exporter, Importer, Line, LineParser, Router, Selection};
 
 use super::RequestContext;
 use super::keys::KeyFilter;
@@ -17,7 +17,14 @@ pub(super) async fn export(ctx: &RequestContext<'_>) -> Result<Response, ApiErro
         true => Selection::Matching { pattern: pattern.unwrap_or(b"*".to_vec()), type_name: kind },
         false => Selection::Key(ctx.bytes("key")?),
     };
-    let exporter = Exporter::start(connect(&ctx.client).await?, selection).await?;
+    // One key is no more than the page already shows.
+    let may_be_plain = matches!(selection, Selection::Key(_)) || ctx.body["allowPlaintext"] == true;
+    let mut exporter = Exporter::start(connect(&ctx.client).await?, selection).await?;
+    if !may_be_plain && exporter.is_source_encrypted().await? {
+        let why = "The servers encrypt their files, and an export is plaintext. \
+                   To accept that, select \"Allow plaintext\".";
+        return Err(ApiError::BadRequest(why.to_owned()));
+    }
     let (events, response) = ctx.client.console.streams.open()?;
     tokio::spawn(async move {
         if let Err(error) = forward(exporter, &events).await {
@@ -57,12 +64,14 @@ pub(super) async fn import(ctx: &RequestContext<'_>) -> Result<Response, ApiErro
     }
     let texts = body.split_inclusive(|byte| *byte == b'\n');
     let next_line = first + texts.clone().count() as u64;
+    let mut parser = LineParser::default();
     let lines =
-        (first..).zip(texts).filter_map(|(number, text)| Line::parse(number, text).transpose());
+        (first..).zip(texts).filter_map(|(number, text)| parser.parse(number, text).transpose());
     let lines = lines.collect::<Result<Vec<_>, _>>()?;
     drop(body);
     let keys = lines.iter().filter(|line| line.is_key()).count();
-    let mut result = json!({"nextLine": next_line, "keys": keys});
+    let mut result =
+        json!({"nextLine": next_line, "keys": keys, "unfinished": parser.unfinished_exports()});
     if request.query_param("dryRun") == Some("false") {
         ctx.require_writable()?;
         let replace = request.query_param("replace") == Some("true");
