@@ -186,7 +186,10 @@ def test_indexes_are_rebuilt_from_their_info(start_node, migration):
                  "FT.CREATE j ON JSON STOPWORDS 0 SCHEMA $.tags[*] AS tags TAG $.t TEXT WITHSUFFIXTRIE",
                  "FT.SYNUPDATE h cars auto wagen", "HSET a:1 t auto n 1", "ACL SETUSER default -slotward -psync"]:
         source.check(*line.split())
-    assert "PHONETIC" in migration(source.node, target.node).follow().log
+    status, _, error = harness.run_binary("migrate", "--from", source.node.address, "--to", target.node.address,
+                                          "--dry-run")
+    assert status == 1 and "--accept-index-defaults" in error, error
+    assert "PHONETIC" in migration(source.node, target.node, "--accept-index-defaults").follow().log
     for name in "hj":
         assert target.check("FT.INFO", name)[:8] == source.check("FT.INFO", name)[:8]
     assert target.check("FT.SEARCH", "h", "der wagen", "NOCONTENT") == [1, b"a:1"]

@@ -243,7 +243,7 @@ def test_a_restore_writes_no_plaintext(start_node, folder, keys, tmp_path):
     subprocess.run(["age-keygen", "-o", tmp_path / "identity"], check=True, capture_output=True)
     recipient = re.search(r"age1\w+", (tmp_path / "identity").read_text())[0]
     run("backup", store, "--cluster", source.address, "--recipient", recipient)
-    restore = ("restore", store, "--identity", tmp_path / "identity", "--scratch", scratch)
+    restore = ("restore", store, "--identity", tmp_path / "identity", "--scratch", scratch, "--allow-plaintext")
     target = start_node("--maxmemory", "20mb")
     assert "--resume" in run(*restore, "--cluster", target.address, "--allow-eviction", status=1)
     assert [*scratch.rglob("*.rdb")] and MARKER.encode() not in b"".join(contents(scratch).values())

@@ -233,7 +233,7 @@ def test_an_encrypted_backup_is_restored_only_with_its_key(stored: pathlib.Path,
     exit_status, _, error = harness.run_binary(*restore)
     assert exit_status != 0 and "--identity" in error, error
     identity.write_text(released_encrypted.AGE_IDENTITY + "\n")
-    slotward(*restore, "--identity", identity)
+    slotward(*restore, "--identity", identity, "--allow-plaintext")
     assert_same(node.port, stored / "encrypted", "keys")
     assert_same(node.port, stored / "encrypted", "shared")
 

@@ -90,14 +90,14 @@ def rewrite(run):
 @event("backup", "Backup or export", memory_rows=FULL_SYNC_MEMORY)
 def backup(run):
     store = run.folder / "backups"
-    run_tool("backup", store, "--cluster", run.busiest_shard().master.address)
+    run_tool("backup", store, "--cluster", run.busiest_shard().master.address, "--allow-plaintext")
     run.later_copies.append(copies.restored_backup(run, store))
 
 
 @event("export", "Backup or export")
 def export(run):
     file = run.folder / "export.jsonl"
-    run_tool("export", file, "--cluster", run.busiest_shard().master.address)
+    run_tool("export", file, "--cluster", run.busiest_shard().master.address, "--allow-plaintext")
     run.later_copies.append(copies.imported_file(run, file))
 
 

@@ -9,7 +9,7 @@ import pathlib
 PLAINTEXT = "plaintext"
 VARIABLE = "SLOTWARD_ENCRYPTION_KEY_FILE"
 # The files that the manual lists as not encrypted. A new kind of file must be encrypted, or be added here.
-READABLE = ("output.log", "*.manifest", "slotward-node-*", "slotward-sentinels-*", "slotward-last-backup-*",
+READABLE = ("output.log", "*.manifest", "slotward-node-*", "slotward-sentinels-*", "slotward-*backup-*",
             "sentinel.id", "features", "formation", "reached*", "revocations", "*probe*")
 
 

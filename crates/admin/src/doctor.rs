@@ -45,7 +45,7 @@ pub(crate) fn run(access: &Access, options: &Doctor) -> ExitCode {
 fn gather_facts(access: &Access, options: &Doctor) -> anyhow::Result<Facts> {
     let mut facts = doctor::gather_facts(access, &options.sentinels)?;
     if let Some(store) = &options.backups {
-        facts.set_newest_backup(backup::newest(store, &options.store_options)?);
+        facts.set_newest_backup(backup::newest(access, store, &options.store_options)?);
     }
     Ok(facts)
 }

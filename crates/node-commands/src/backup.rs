@@ -1,8 +1,8 @@
 //! Commands that `slotward backup` uses in addition to replication.
 
-use std::path::PathBuf;
-use std::sync::Arc;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 use slotward_commands::CmdError;
@@ -14,6 +14,11 @@ use slotward_node::settings::shared;
 use slotward_node_base::platform::clock;
 use slotward_topology::SharedStateKind;
 use slotward_types::Millis;
+
+/// Marks this node's backups. It belongs to the data directory and the port, so a server that starts
+/// from a restored or copied snapshot has another one.
+static BACKUP_ID: OnceLock<u128> = OnceLock::new();
+static WRITE_LOCK: Mutex<()> = Mutex::new(());
 
 /// Enables timestamps in the replication log for the given time. Replies with a lower bound of the
 /// timestamp just written. Further arguments name the masters without slots that the caller follows.
@@ -35,8 +40,11 @@ pub(super) fn times(call: &mut NodeCall<'_>) -> CommandResult {
     Ok(())
 }
 
-/// `SLOTWARD EXPORT INDEXES|SETTINGS`
+/// `SLOTWARD EXPORT INDEXES|SETTINGS|IDENTITY`
 pub(super) fn export(call: &mut NodeCall<'_>) -> CommandResult {
+    if call.is_word(2, "identity") {
+        return identity(call);
+    }
     let commands = if call.is_word(2, "indexes") {
         check_shared_state(call.node, SharedStateKind::Indexes)?;
         call.node.search.stored().commands()
@@ -54,6 +62,37 @@ pub(super) fn export(call: &mut NodeCall<'_>) -> CommandResult {
         argv.iter().for_each(|word| call.reply.bulk(word));
     }
     Ok(())
+}
+
+/// Replies with the backup ID, which the first call creates, and the shard's name if there is one.
+fn identity(call: &mut NodeCall<'_>) -> CommandResult {
+    let random = slotward_system::random_bytes()
+        .map_err(|_| CmdError::text("ERR The system provides no random numbers"))?;
+    let id = format!("{:032x}", BACKUP_ID.get_or_init(|| u128::from_le_bytes(random)));
+    let map = call.node.cluster.slot_map.load();
+    let shard = map.me().and_then(|me| map.topology().shard_of(me));
+    call.reply.array(1 + usize::from(shard.is_some()));
+    call.reply.bulk(id.as_bytes());
+    if let Some(shard) = shard {
+        call.reply.bulk(shard.name.as_bytes());
+    }
+    let path = id_path(call.node);
+    drop(slotward_tasks::spawn_blocking(move || store_id(&path, &id)));
+    Ok(())
+}
+
+fn id_path(node: &Node) -> PathBuf {
+    format!("slotward-backup-id-{}", node.live.load().settings.own_port()).into()
+}
+
+fn store_id(path: &Path, id: &str) {
+    let _guard = WRITE_LOCK.lock();
+    if std::fs::read(path).is_ok_and(|stored| stored == id.as_bytes()) {
+        return;
+    }
+    if let Err(error) = slotward_system::replace(path, id.as_bytes()) {
+        tracing::debug!(%error, "cannot store the backup ID");
+    }
 }
 
 /// `SLOTWARD BACKUP unix-time-seconds`
@@ -76,7 +115,6 @@ fn path(node: &Node) -> PathBuf {
 }
 
 fn store_backup_time(node: &Node) {
-    static WRITE_LOCK: Mutex<()> = Mutex::new(());
     let _guard = WRITE_LOCK.lock();
     let text = format!("{}\n", node.persistence.last_backup_s.load(Ordering::Relaxed));
     if let Err(error) = slotward_system::replace(&path(node), text.as_bytes()) {
@@ -84,8 +122,12 @@ fn store_backup_time(node: &Node) {
     }
 }
 
-/// Loads the persisted time of the last backup.
+/// Loads the persisted time of the last backup, and the ID that it was taken under.
 pub fn load_backup_time(node: &Node) {
+    let id = std::fs::read_to_string(id_path(node)).unwrap_or_default();
+    if let Ok(id) = u128::from_str_radix(&id, 16) {
+        BACKUP_ID.get_or_init(|| id);
+    }
     let text = std::fs::read_to_string(path(node)).unwrap_or_default();
     node.persistence.last_backup_s.store(text.trim().parse().unwrap_or(0), Ordering::Relaxed);
 }

@@ -48,7 +48,10 @@ fn schedule(cluster: &Cluster, inventory: &Inventory, backup: &Backup) -> Value 
         Value::String(text) => format!("--keep={text}"),
         count => format!("--keep={count}"),
     });
-    let options = keep.chain(backup.follow.then(|| "--follow".to_owned()));
+    let recipients = items(&cluster.resource["spec"]["backup"]["recipients"]);
+    let options = keep
+        .chain(backup.follow.then(|| "--follow".to_owned()))
+        .chain(recipients.iter().map(|key| format!("--recipient={}", text(key))));
     let spec = json!({
         "schedule": backup.schedule,
         "suspend": cluster.spec.hibernate || awaits_restore(cluster, inventory),
@@ -126,6 +129,8 @@ pub(crate) async fn restore(
         Some(_) => "Running",
         None => {
             let options = restore.to_time.iter().map(|time| format!("--to-time={time}"));
+            let backup = cluster.resource["spec"]["restore"]["name"].as_str();
+            let options = options.chain(backup.map(|name| format!("--name={name}")));
             api.apply(
                 JOB,
                 &cluster.object(JOB, &name, job(cluster, "restore", &restore.store, options)),
@@ -137,6 +142,18 @@ pub(crate) async fn restore(
     };
     status.fields["restore"] = state.into();
     Ok(Some(format!("restore: {state}")))
+}
+
+/// These are not options, because the image may be of a version that would reject them.
+fn variables(cluster: &Cluster, tool: &str) -> Vec<Value> {
+    let spec = &cluster.resource["spec"];
+    let flags = [
+        ("BACKUP_ALLOW_PLAINTEXT", spec[tool]["allowPlaintext"] == true),
+        ("BACKUP_ADOPT", tool == "backup" && spec["restore"]["replacesSource"] == true),
+    ];
+    let set = flags.into_iter().filter(|(_, is_set)| *is_set).map(|(name, _)| (name, "true"));
+    let all = [("HOME", "/tmp")].into_iter().chain(set);
+    all.map(|(name, value)| json!({"name": name, "value": value})).collect()
 }
 
 fn job(
@@ -160,7 +177,7 @@ fn job(
     let container = json!({
         "name": tool,
         "command": command,
-        "env": [{"name": "HOME", "value": "/tmp"}],
+        "env": variables(cluster, tool),
         "envFrom": secrets,
         "resources": {"requests": {"cpu": "50m", "memory": "128Mi"}},
         "volumeMounts": Vec::from_iter(mounts),

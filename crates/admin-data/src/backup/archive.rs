@@ -23,7 +23,7 @@ const BUFFER_BYTES: usize = 256 << 10;
 pub(super) struct Corruption(pub(super) String);
 
 /// A manifest's record of one file.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct FileDigest {
     /// File name, relative to the backup directory.
     pub(super) name: String,

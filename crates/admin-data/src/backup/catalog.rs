@@ -7,7 +7,7 @@ use jiff::Timestamp;
 use slotward_backup_store::{Store, StoredObject, UNFINISHED_SUFFIX};
 
 use super::archive::{Archive, FileDigest};
-use super::encryption::ENCRYPTED_SUFFIX;
+use super::encryption::{ENCRYPTED_SUFFIX, Keys};
 use super::manifest::{HEAD, Increment, MANIFEST, Manifest, increment_name};
 use super::state::Kind;
 
@@ -34,6 +34,30 @@ pub(super) fn list(
         }
     }
     Ok(directories)
+}
+
+/// A directory with a manifest.
+pub(super) struct Backup {
+    pub(super) name: String,
+    pub(super) listing: Listing,
+    pub(super) manifest: Manifest,
+}
+
+/// Returns the store's backups, newest first, and the names of those with a corrupt manifest.
+pub(super) fn backups(store: &dyn Store) -> anyhow::Result<(Vec<Backup>, Vec<String>)> {
+    let keys = &Keys::default();
+    let mut backups = Vec::new();
+    let mut corrupt = Vec::new();
+    for (name, listing) in list(store, None)? {
+        match listing.manifest(Archive { store, name: &name, keys }) {
+            Ok(Some(manifest)) => backups.push(Backup { name, listing, manifest }),
+            Ok(None) => {}
+            Err(error) if error.is::<super::archive::Corruption>() => corrupt.push(name),
+            Err(error) => return Err(error),
+        }
+    }
+    backups.sort_by_key(|backup| std::cmp::Reverse(backup.manifest.at));
+    Ok((backups, corrupt))
 }
 
 /// The number of the increment that a file belongs to.

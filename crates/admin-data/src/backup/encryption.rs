@@ -13,11 +13,14 @@ use slotward_admin_client::access::read_secret;
 /// File name suffix of encrypted files.
 pub(super) const ENCRYPTED_SUFFIX: &str = ".age";
 const IDENTITY_BYTES_MAX: u64 = 1 << 20;
+/// Holds the text of an identity file, for containers that get their secrets as variables.
+const IDENTITY_VARIABLE: &str = "BACKUP_IDENTITY";
 
 /// The options of commands that read backups.
 #[derive(Debug, Clone, Args)]
 pub(super) struct IdentityOptions {
-    /// Private key file for an encrypted backup, in age-keygen format; may be repeated
+    /// Private key file for an encrypted backup, in age-keygen format; may be repeated. The variable
+    /// BACKUP_IDENTITY can hold the key instead
     #[arg(long, value_name = "FILE")]
     identity: Vec<PathBuf>,
     /// File with the passphrase of an identity encrypted by `age --passphrase`
@@ -70,6 +73,11 @@ impl Keys {
             );
             keys.sources.push(path.display().to_string());
         }
+        if let Some(text) = std::env::var(IDENTITY_VARIABLE).ok().filter(|text| !text.is_empty()) {
+            let identities = parse_identities(&text);
+            keys.identities.extend(identities.context(format!("cannot use {IDENTITY_VARIABLE}"))?);
+            keys.sources.push(IDENTITY_VARIABLE.to_owned());
+        }
         Ok(keys)
     }
 
@@ -117,6 +125,10 @@ fn read_identities(
     } else {
         text = String::from_utf8_lossy(bytes).into_owned();
     }
+    parse_identities(&text)
+}
+
+fn parse_identities(text: &str) -> anyhow::Result<Vec<Box<dyn Identity + Send + Sync>>> {
     let lines: Vec<&str> = text.split(['\r', '\n']).map(str::trim).collect();
     let identities = IdentityFile::from_buffer(lines.join("\n").as_bytes())?.into_identities()?;
     ensure!(!identities.is_empty(), "it holds no private key");

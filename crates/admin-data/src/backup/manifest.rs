@@ -10,6 +10,7 @@ use slotward_types::Slot;
 
 use super::archive::{Archive, Corruption, FileDigest};
 use super::losses::Loss;
+use super::origin::Origin;
 use super::ownership::Claim;
 use super::state::Kind;
 
@@ -28,6 +29,9 @@ pub(super) struct Manifest {
     pub(super) slotward: String,
     /// The version reported by the nodes.
     pub(super) server: String,
+    /// The deployment. Missing before version 0.6.
+    #[serde(default)]
+    pub(super) origin: Option<Origin>,
     /// Time of the cut, by the backup client's clock.
     pub(super) at: Timestamp,
     /// Duration of the write pause.
@@ -50,7 +54,7 @@ pub(super) struct Manifest {
 }
 
 /// One shard at the cut.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct ShardCopy {
     /// Inclusive slot ranges.
     pub(super) slots: Vec<(u16, u16)>,

@@ -14,6 +14,7 @@ mod follow;
 pub(crate) mod link;
 mod losses;
 mod manifest;
+mod origin;
 mod ownership;
 mod pool;
 mod removal;
@@ -52,19 +53,19 @@ pub fn restore(access: &Access, options: &RestoreOptions) -> ExitCode {
     exit(restore::run(access, options))
 }
 
-/// Returns the latest Unix second covered by any backup in this store.
-pub fn newest(store: &str, options: &StoreOptions) -> anyhow::Result<Option<i64>> {
+/// Returns the latest Unix second covered by this deployment's backups in a store. If the deployment
+/// cannot be asked, all backups count.
+pub fn newest(access: &Access, store: &str, options: &StoreOptions) -> anyhow::Result<Option<i64>> {
     let store = &*slotward_backup_store::open(store, options)?;
     let keys = &encryption::Keys::default();
+    let next = origin::next_manifest(access).ok();
+    let mut own = next.as_ref().map(|next| origin::Lineage::new(next, origin::Evidence::Address));
+    let (backups, _) = catalog::backups(store)?;
     let mut newest = None;
-    for (name, listing) in &catalog::list(store, None)? {
-        let archive = archive::Archive { store, name, keys };
-        match listing.manifest(archive) {
-            Ok(Some(manifest)) => {
-                newest = newest.max(Some(listing.latest_time(archive, &manifest)?.as_second()))
-            }
-            Err(error) if !error.is::<archive::Corruption>() => return Err(error),
-            _ => {}
+    for catalog::Backup { name, listing, manifest } in &backups {
+        if own.as_mut().is_none_or(|own| own.admit(manifest)) {
+            let archive = archive::Archive { store, name, keys };
+            newest = newest.max(Some(listing.latest_time(archive, manifest)?.as_second()));
         }
     }
     Ok(newest)

@@ -9,8 +9,9 @@ use jiff::Timestamp;
 use slotward_admin_client::output::{print_line, warn};
 
 use super::archive::{Archive, Corruption};
-use super::catalog::{self, Listing};
-use super::manifest::{HEAD, Head};
+use super::catalog::{self, Backup, Listing};
+use super::manifest::{HEAD, Head, Manifest};
+use super::origin::{Evidence, Lineage};
 use super::removal;
 
 /// The retention policy.
@@ -60,39 +61,53 @@ impl Retention {
         backups.into_iter().take(expired_count).map(|(_, name)| name).collect()
     }
 
-    /// Removes expired backups after `newest` has completed. An error does not fail the backup.
-    pub(super) fn apply(self, newest: Archive<'_>) {
-        if let Err(error) = self.try_apply(newest, false) {
+    /// Removes the deployment's expired backups after `newest` has completed. An error does not fail
+    /// the backup.
+    pub(super) fn apply(self, newest: Archive<'_>, manifest: &Manifest) {
+        if let Err(error) = self.try_apply(newest, manifest, false) {
             warn(&format!("cannot remove old backups: {error:#}"));
         }
     }
 
     /// Fallible version of `apply`. A dry run assumes a backup taken now, and removes nothing.
-    pub(super) fn try_apply(self, newest: Archive<'_>, is_dry_run: bool) -> anyhow::Result<()> {
+    pub(super) fn try_apply(
+        self,
+        newest: Archive<'_>,
+        newest_manifest: &Manifest,
+        is_dry_run: bool,
+    ) -> anyhow::Result<()> {
         let mut backups = Vec::new();
         let mut needed = BTreeSet::from([newest.name.to_owned()]);
         let now = Timestamp::now();
         if is_dry_run {
             backups.push((now, newest.name.to_owned()));
         }
-        for (name, listing) in &catalog::list(newest.store, None)? {
-            let archive = Archive { name, ..newest };
-            match listing.manifest(archive) {
-                Ok(None) => {}
-                Ok(Some(manifest)) if manifest.files().all(|file| listing.has_complete(file)) => {
-                    let latest = listing.latest_time(archive, &manifest)?;
-                    backups.push((
-                        if matches!(self, Retention::Count(_)) { latest } else { manifest.at },
-                        name.clone(),
-                    ));
-                    if is_being_followed(archive, listing, now)? || self.covers(latest, now) {
-                        needed.insert(name.clone());
-                    }
+        let (stored, mut damaged) = catalog::backups(newest.store)?;
+        let mut own = Lineage::new(newest_manifest, Evidence::History);
+        let mut foreign_count = 0;
+        for Backup { name, listing, manifest } in &stored {
+            if !own.admit(manifest) {
+                foreign_count += 1;
+            } else if manifest.files().all(|file| listing.has_complete(file)) {
+                let archive = Archive { name, ..newest };
+                let latest = listing.latest_time(archive, manifest)?;
+                let at = if matches!(self, Retention::Count(_)) { latest } else { manifest.at };
+                backups.push((at, name.clone()));
+                if is_being_followed(archive, listing, now)? || self.covers(latest, now) {
+                    needed.insert(name.clone());
                 }
-                Err(error) if !error.is::<Corruption>() => return Err(error),
-                // A damaged backup must not displace a good one.
-                _ => warn(&format!("backup {name} is damaged: it is neither counted nor removed")),
+            } else {
+                damaged.push(name.clone());
             }
+        }
+        // A damaged backup must not displace a good one.
+        for name in damaged {
+            warn(&format!("backup {name} is damaged: it is neither counted nor removed"));
+        }
+        if foreign_count > 0 {
+            print_line(&format!(
+                "Backups that are not known to be of this deployment, and are kept: {foreign_count}."
+            ))?;
         }
         for name in self.expired(backups, now).iter().filter(|name| !needed.contains(*name)) {
             if is_dry_run {

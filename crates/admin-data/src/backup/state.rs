@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail, ensure};
 use serde::{Deserialize, Serialize};
 use slotward_admin_client::client::{Client, ClientError};
 use slotward_replication::StreamParser;
@@ -140,17 +140,19 @@ fn set_user(line: &[u8]) -> Argv {
     head.into_iter().chain(words).map(<[u8]>::to_vec).collect()
 }
 
-/// Reads every kind that the node has and the user may read. Warns of the others.
+/// Reads every kind that the node has, except the skipped ones.
 pub(super) fn fetch_all(
     client: &mut Client,
     is_cluster: bool,
     is_slotward: bool,
+    skipped: &[Kind],
 ) -> anyhow::Result<State> {
     let mut state = State::new();
     for kind in Kind::all() {
         // Outside a Slotward cluster, indexes are part of the snapshot and the log.
         if kind == Kind::Indexes && !(is_cluster && is_slotward)
             || kind == Kind::Settings && !is_slotward
+            || skipped.contains(&kind)
         {
             continue;
         }
@@ -160,9 +162,11 @@ pub(super) fn fetch_all(
                     && (ErrorCode::of(&why) == ErrorCode::NoPerm
                         || KnownError::Unsupported.matches(&why)) =>
             {
-                let what =
-                    if kind == Kind::Indexes { "later changes of indexes" } else { kind.name() };
-                slotward_admin_client::output::warn(&format!("the backup lacks {what}: {why}"));
+                let name = kind.name();
+                bail!(
+                    "cannot read the {name}: {why}. Allow that command, or leave them out with \
+                     --skip-{name}"
+                );
             }
             content => _ = state.insert(kind, content?),
         }

@@ -1,6 +1,6 @@
 //! `slotward backup`: a point-in-time backup of a whole cluster, continuous with `--follow`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
@@ -15,20 +15,22 @@ use slotward_admin_client::access::{Access, Topology};
 use slotward_admin_client::client::ClientError;
 use slotward_admin_client::output::{report, warn};
 use slotward_admin_client::stop;
-use slotward_backup_store::{StoreOptions, UploadOptions};
+use slotward_backup_store::{Store, StoreOptions, UploadOptions};
 use slotward_resp::info::field;
 
 use super::archive::Archive;
+use super::catalog;
 use super::cut::cut;
 use super::encryption::Keys;
 use super::follow::{Monitor, Queue, Uploader, request_marks};
 use super::link::LinkError;
 use super::manifest::{FORMAT, HEAD, Head, MANIFEST, Manifest};
+use super::origin::{self, Origin};
 use super::pool::Pool;
 use super::removal;
 use super::retention::Retention;
 use super::shard::{Copier, CutNotice, Report};
-use super::state::{self, State};
+use super::state::{self, Kind, State};
 
 /// Maximum number of attempts. A failover during a backup restarts it.
 const ATTEMPTS_MAX: u32 = 3;
@@ -37,6 +39,7 @@ const BACKOFF_MAX: Duration = Duration::from_secs(30);
 
 /// The options of `backup`.
 #[derive(Debug, Clone, Args)]
+#[allow(clippy::struct_excessive_bools, reason = "flags of the command line")]
 pub struct Options {
     /// Destination: a directory, or s3://BUCKET/PREFIX (credentials: AWS_ACCESS_KEY_ID,
     /// AWS_SECRET_ACCESS_KEY)
@@ -51,20 +54,53 @@ pub struct Options {
     #[arg(long, default_value_t = 10, value_name = "SECONDS", requires = "follow",
           value_parser = clap::value_parser!(u32).range(1..=86_400))]
     every: u32,
-    /// Remove older backups once this one is complete; keep a count (7) or a duration (36h, 14d,
-    /// 8w)
+    /// Remove this deployment's older backups once this one is complete; keep a count (7) or a
+    /// duration (36h, 14d, 8w)
     #[arg(long, value_name = "COUNT|TIME")]
     keep: Option<Retention>,
+    /// Treat all backups in the store as this deployment's, such as those of one that it replaces
+    #[arg(long, env = "BACKUP_ADOPT")]
+    adopt: bool,
     /// Only list the backups that --keep would remove; take none
     #[arg(long, requires = "keep")]
     dry_run: bool,
     /// Encrypt to this age public key (age1…); may be repeated
     #[arg(long, value_name = "KEY")]
     recipient: Vec<String>,
+    /// Write an unencrypted backup even if the servers encrypt their files
+    #[arg(long, env = "BACKUP_ALLOW_PLAINTEXT")]
+    allow_plaintext: bool,
+    /// Leave out the users
+    #[arg(long)]
+    skip_users: bool,
+    /// Leave out a cluster's changes of indexes after the snapshot
+    #[arg(long)]
+    skip_indexes: bool,
+    /// Leave out the cluster-wide settings
+    #[arg(long)]
+    skip_settings: bool,
     #[command(flatten)]
     store_options: StoreOptions,
     #[command(flatten)]
     uploads: UploadOptions,
+}
+
+impl Options {
+    fn skipped(&self) -> Vec<Kind> {
+        let is_skipped = |kind: &Kind| match kind {
+            Kind::Functions => false,
+            Kind::Indexes => self.skip_indexes,
+            Kind::Users => self.skip_users,
+            Kind::Settings => self.skip_settings,
+        };
+        Kind::all().filter(is_skipped).collect()
+    }
+
+    /// The checksums of the manifests that `--adopt` applies to.
+    fn adopted(&self, store: &dyn Store) -> anyhow::Result<BTreeSet<String>> {
+        let backups = if self.adopt { catalog::backups(store)?.0 } else { Vec::new() };
+        Ok(backups.into_iter().map(|backup| backup.manifest.checksum).collect())
+    }
 }
 
 /// The progress of an attempt.
@@ -89,7 +125,9 @@ pub(crate) fn run(access: &Access, options: &Options) -> anyhow::Result<()> {
     let is_plain = !name.is_empty() && !name.starts_with('.') && !name.contains(['/', '\\']);
     ensure!(is_plain, "'{name}' cannot be the name of a backup");
     if let Some(keep) = options.keep.filter(|_| options.dry_run) {
-        keep.try_apply(Archive { store, name: &name, keys }, true)?;
+        let mut next = origin::next_manifest(access)?;
+        next.origin.get_or_insert_default().adopted = options.adopted(store)?;
+        keep.try_apply(Archive { store, name: &name, keys }, &next, true)?;
         report("Nothing was changed (--dry-run).");
         return Ok(());
     }
@@ -188,6 +226,13 @@ impl<'a> Attempt<'a> {
             "--follow needs Slotward nodes, which write time marks to their logs. For a one-time \
              backup of these servers, leave --follow out"
         );
+        let mut origin = Origin::read(&mut Pool::new(self.access), &topology)?;
+        ensure!(
+            !origin.is_encrypted || self.archive.keys.encrypts() || self.options.allow_plaintext,
+            "the servers encrypt their files, and this backup would be plaintext: encrypt it with \
+             --recipient (a public key from `age-keygen`), or accept that with --allow-plaintext"
+        );
+        origin.adopted = self.options.adopted(self.archive.store)?;
         removal::reserve(self.archive, &self.options.store)?;
         self.phase = Phase::Copying;
         thread::scope(|scope| {
@@ -211,7 +256,7 @@ impl<'a> Attempt<'a> {
                 scope.spawn(move || copier.run(&reports, &cut_notices));
             }
             drop(sender);
-            self.coordinate(scope, &topology, &copiers, server)
+            self.coordinate(scope, &topology, &copiers, server, origin)
         })
     }
 
@@ -221,6 +266,7 @@ impl<'a> Attempt<'a> {
         topology: &Topology,
         copiers: &Copiers,
         server: String,
+        origin: Origin,
     ) -> anyhow::Result<()>
     where
         'a: 's,
@@ -239,6 +285,7 @@ impl<'a> Attempt<'a> {
             &mut self.access.connect(masters[0])?,
             topology.is_cluster,
             server.starts_with("slotward"),
+            &self.options.skipped(),
         )?;
         ensure!(
             self.topology()?.shards.iter().all(|shard| masters.contains(&shard.master.as_str())),
@@ -261,6 +308,7 @@ impl<'a> Attempt<'a> {
             format: FORMAT,
             slotward: env!("CARGO_PKG_VERSION").to_owned(),
             server,
+            origin: Some(origin),
             at: cut.at,
             held_ms: u64::try_from(cut.paused.as_millis())?,
             is_cluster: topology.is_cluster,
@@ -276,7 +324,8 @@ impl<'a> Attempt<'a> {
         }
         self.print_summary(&manifest);
         if let (Some(keep), archive) = (self.keep, self.archive) {
-            scope.spawn(move || keep.apply(archive));
+            let manifest = manifest.clone();
+            scope.spawn(move || keep.apply(archive, &manifest));
         }
         queue.map_or(Ok(()), |queue| Uploader::new(self.archive, &queue, pool, &manifest).run())
     }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use serde::{Deserialize, Serialize};
 use slotward_admin_client::client::{has_code, is_known};
 use slotward_rdb::{ReadLimits, restore_functions};
@@ -205,6 +205,13 @@ impl Migration<'_> {
         names.sort();
         for name in names {
             if self.copier.source.product() != Product::Valkey {
+                ensure!(
+                    self.options.accept_index_defaults,
+                    "the index {} must be rebuilt from FT.INFO, which loses {}. If it uses none of \
+                     these, pass --accept-index-defaults. Otherwise create it on the target",
+                    name.escape_ascii(),
+                    index_info::HIDDEN
+                );
                 self.unread.insert(index_info::HIDDEN.to_owned());
             }
             match self

@@ -10,6 +10,7 @@ use indicatif::HumanBytes;
 use parking_lot::Mutex;
 use slotward_admin_client::output::{report, warn};
 use slotward_admin_client::stop;
+use slotward_encryption::Policy;
 use slotward_keyspace::{DbIndex, EntryRef};
 use slotward_rdb::{Preamble, RdbOptions, Writer};
 use slotward_topology::SlotRanges;
@@ -17,7 +18,7 @@ use slotward_types::UnixMillis;
 
 use super::changes::Changes;
 use super::deployment::is_transient;
-use super::discovery::Master;
+use super::discovery::{Master, Product};
 use super::feed::{self, Feed};
 use super::follow::{Migration, REPORT_INTERVAL};
 use super::values::SizedKey;
@@ -33,6 +34,7 @@ impl Migration<'_> {
     /// Checks that the target can take the source's data and, unless this is a dry run, copies it.
     pub(super) fn start(&mut self) -> anyhow::Result<()> {
         self.check_servers().context(UNCHANGED)?;
+        self.with_retries(Self::check_encryption).context(UNCHANGED)?;
         ensure!(
             !(self.options.dry_run && self.copier.target.is_fenced().unwrap_or(false)),
             "the target refuses writes since its cutover, and the check would have to lift that. Without --dry-run, the check still comes before any change"
@@ -62,6 +64,21 @@ impl Migration<'_> {
         let loaded = self.with_retries(|this| this.load(&dataset, &mut definitions));
         self.remove_snapshots();
         loaded
+    }
+
+    /// Keeps the data of an encrypted source off a target without a key.
+    fn check_encryption(&mut self) -> anyhow::Result<()> {
+        let source = &mut self.copier.source;
+        if self.options.target.allow_plaintext || source.product() != Product::Slotward {
+            return Ok(());
+        }
+        for address in source.addresses() {
+            let info = source.call(&address, &["INFO", "encryption"])?;
+            if Policy::from_info(info.as_str().unwrap_or_default()) != Policy::Plaintext {
+                return Cluster::connect(&self.target_access(), true)?.ensure_encrypted();
+            }
+        }
+        Ok(())
     }
 
     fn fetch_dataset(&mut self) -> anyhow::Result<Dataset> {
@@ -320,7 +337,7 @@ impl Migration<'_> {
         definitions.omitted[reported..]
             .iter()
             .for_each(|what| report(&format!("Not migrated: {what}.")));
-        cluster.warn_if_unsaved(definitions);
+        cluster.save_definitions(definitions)?;
         self.save_catalog()?;
         self.save_checkpoint()?;
         match cluster.send_keys(dataset, definitions, options) {

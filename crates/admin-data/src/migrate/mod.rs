@@ -53,6 +53,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The options of `migrate`.
 #[derive(Debug, Clone, Args)]
+#[allow(clippy::struct_excessive_bools, reason = "flags of the command line")]
 pub struct Options {
     /// Nodes or sentinels of the source, as a list of HOST:PORT or URLs; or the name of a profile
     #[arg(long, value_name = "SOURCE")]
@@ -85,6 +86,9 @@ pub struct Options {
     /// Resume although the source has lost data in a restart or failover; the target then loses it too
     #[arg(long)]
     accept_source_loss: bool,
+    /// Rebuild indexes from FT.INFO if necessary, with defaults for the options that it omits
+    #[arg(long)]
+    accept_index_defaults: bool,
     /// Do not copy the users
     #[arg(long)]
     skip_users: bool,

@@ -5,6 +5,17 @@
 {{- if .keep }}
 {{- $words = append $words (printf "--keep=%v" .keep) }}
 {{- end }}
+{{- range .recipients }}
+{{- $words = append $words (printf "--recipient=%s" .) }}
+{{- end }}
+{{- if .allowPlaintext }}
+{{- $words = append $words "--allow-plaintext" }}
+{{- else if and (include "slotward.encryption" $) (not .recipients) }}
+{{- fail "\n\nThe nodes encrypt their files, and the backups would be plaintext. Set backup.recipients to a list of public keys from age-keygen, or accept that with backup.allowPlaintext=true." }}
+{{- end }}
+{{- if $.Values.restore.replacesSource }}
+{{- $words = append $words "--adopt" }}
+{{- end }}
 apiVersion: batch/v1
 kind: CronJob
 metadata:
@@ -32,6 +43,12 @@ spec:
 {{- $words := concat (list "slotward" "restore" .store "--cluster" (printf "%s:6379" $name)) (include "slotward.toolOptions" $ | splitList " " | compact) }}
 {{- if .toTime }}
 {{- $words = concat $words (list "--to-time" .toTime) }}
+{{- end }}
+{{- if .name }}
+{{- $words = append $words (printf "--name=%s" .name) }}
+{{- end }}
+{{- if .allowPlaintext }}
+{{- $words = append $words "--allow-plaintext" }}
 {{- end }}
 {{- if include "slotward.encryption" $ }}
 {{- $words = append $words "--encryption-key-file=/run/encryption/keys" }}

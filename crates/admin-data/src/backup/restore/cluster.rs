@@ -8,6 +8,7 @@ use slotward_admin_client::access::{Access, Topology};
 use slotward_admin_client::client::{Client, ClientError, has_code};
 use slotward_admin_client::output::{report, warn};
 use slotward_admin_client::{on_disk, stop};
+use slotward_encryption::Policy;
 use slotward_rdb::{Dialect, Entry, dump_for};
 use slotward_resp::info::field;
 use slotward_resp::{ErrorCode, KnownError, encode_command};
@@ -99,7 +100,7 @@ impl<'a> Cluster<'a> {
             self.access.topology()?.owners().eq(self.topology.owners()),
             "slots have changed their master meanwhile"
         );
-        self.warn_if_unsaved(definitions);
+        self.save_definitions(definitions)?;
         Ok(format!("{keys} keys were restored. {written}"))
     }
 
@@ -207,14 +208,36 @@ impl<'a> Cluster<'a> {
         set_indexes(client, new, false).context("cannot copy the indexes (--skip-indexes)")
     }
 
-    pub(crate) fn warn_if_unsaved(&mut self, definitions: &Definitions) {
-        let has_config = !definitions.users.is_empty() || !definitions.settings.is_empty();
-        if has_config && self.masters[0].client.call(&["SLOTWARD", "STATUS"]).is_err() {
-            warn(
-                "without sentinels, users and settings survive a restart only after \
-                 ACL SAVE or CONFIG REWRITE on each node",
+    /// Has the nodes write the users and settings to their files, unless sentinels keep them.
+    pub(crate) fn save_definitions(&mut self, definitions: &Definitions) -> anyhow::Result<()> {
+        let has_users = !definitions.users.is_empty();
+        let has_settings = !definitions.settings.is_empty();
+        if !has_users && !has_settings
+            || self.masters[0].client.call(&["SLOTWARD", "STATUS"]).is_ok()
+        {
+            return Ok(());
+        }
+        for node in self.access.live_nodes()? {
+            let mut client = self.access.connect(&node)?;
+            // Without an `aclfile`, users belong in the configuration file.
+            let needs_rewrite = has_users && client.call(&["ACL", "SAVE"]).is_err() || has_settings;
+            if needs_rewrite && let Err(error) = client.call(&["CONFIG", "REWRITE"]) {
+                warn(&format!("a restart of {node} undoes the new users and settings: {error}"));
+            }
+        }
+        Ok(())
+    }
+
+    /// Fails unless all masters encrypt their files.
+    pub(crate) fn ensure_encrypted(&self) -> anyhow::Result<()> {
+        for Master { address, info, .. } in &self.masters {
+            ensure!(
+                Policy::from_info(info) != Policy::Plaintext,
+                "the source encrypts its files, and {address} does not: set encryption-key-file \
+                 there, or accept plaintext with --allow-plaintext"
             );
         }
+        Ok(())
     }
 
     fn drop_keys(

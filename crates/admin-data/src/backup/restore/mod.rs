@@ -23,7 +23,8 @@ use slotward_admin_client::stop;
 use slotward_backup_store::StoreOptions;
 
 use super::archive::{Archive, checksum};
-use super::encryption::{IdentityOptions, Keys};
+use super::encryption::{ENCRYPTED_SUFFIX, IdentityOptions, Keys};
+use super::manifest::Manifest;
 use super::state::Kind;
 use crate::encryption::KeyFileOption;
 use crate::modules::ModuleOptions;
@@ -87,6 +88,7 @@ pub struct Options {
 
 /// What may be lost at the target.
 #[derive(Debug, Clone, Args)]
+#[allow(clippy::struct_excessive_bools, reason = "flags of the command line")]
 pub(crate) struct TargetOptions {
     /// Delete the target's existing data
     #[arg(long)]
@@ -97,6 +99,9 @@ pub(crate) struct TargetOptions {
     /// Continue even if the keys may not fit in maxmemory
     #[arg(long)]
     pub(crate) allow_eviction: bool,
+    /// Continue even if the source encrypts its files and the target does not
+    #[arg(long, env = "BACKUP_ALLOW_PLAINTEXT")]
+    pub(crate) allow_plaintext: bool,
 }
 
 /// Parses a timestamp. Defaults to UTC, like all times that these commands print.
@@ -149,6 +154,29 @@ fn open_scratch(
     Ok((scratch, interrupted_id.is_some()))
 }
 
+/// The checks that need no download.
+fn check_target(
+    access: &Access,
+    manifest: &Manifest,
+    options: &Options,
+    may_hold_keys: bool,
+) -> anyhow::Result<()> {
+    // Plaintext was accepted already if the backup is not encrypted.
+    let is_encrypted = manifest.origin.as_ref().is_some_and(|origin| origin.is_encrypted)
+        && manifest.files().any(|file| file.name.ends_with(ENCRYPTED_SUFFIX));
+    let needs_key = is_encrypted && !options.target.allow_plaintext;
+    if access.has_seeds() {
+        let cluster = Cluster::connect(access, may_hold_keys)?;
+        return if needs_key { cluster.ensure_encrypted() } else { Ok(()) };
+    }
+    ensure!(
+        !needs_key || slotward_encryption::key_store().is_enabled(),
+        "the source encrypted its files, and these snapshots would be plaintext: encrypt them with \
+         --encryption-key-file, or accept that with --allow-plaintext"
+    );
+    folders::check(&options.folders, options.target.replace)
+}
+
 /// Restores a backup.
 pub(crate) fn run(access: &Access, options: &Options) -> anyhow::Result<()> {
     const UNCHANGED: &str = "nothing was changed";
@@ -173,10 +201,7 @@ pub(crate) fn run(access: &Access, options: &Options) -> anyhow::Result<()> {
     ));
     let (mut scratch, has_begun) = open_scratch(access, &plan, options)?;
     let may_hold_keys = options.target.replace || has_begun;
-    match access.has_seeds() {
-        true => drop(Cluster::connect(access, may_hold_keys)?),
-        false => folders::check(&options.folders, options.target.replace)?,
-    }
+    check_target(access, &plan.manifest, options, may_hold_keys)?;
     let mut definitions =
         Definitions::read(&plan, |kind| options.skip_reason(kind)).context(UNCHANGED)?;
     let dataset = Dataset::fetch(&plan, &mut scratch, &options.modules).context(UNCHANGED)?;

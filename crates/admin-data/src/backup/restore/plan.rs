@@ -12,12 +12,13 @@ use crate::backup::catalog;
 use crate::backup::chain::Chain;
 use crate::backup::encryption::Keys;
 use crate::backup::manifest::{Increment, MANIFEST, Manifest, ShardCopy};
+use crate::backup::origin::{Evidence, Lineage};
 use crate::backup::ownership::{self, Claim, SlotSource};
 use crate::backup::removal::MARKER;
 use crate::backup::state::Kind;
 
 /// Selects the named backup, else the newest that covers `--to-time`, else the one with the latest
-/// data.
+/// data. Only a name can choose between deployments.
 pub(super) fn choose(store: &dyn Store, options: &Options) -> anyhow::Result<(String, Manifest)> {
     const UNKNOWN: &str = "cannot determine which backup is the newest; choose one with --name";
     let keys = &Keys::default();
@@ -55,6 +56,16 @@ pub(super) fn choose(store: &dyn Store, options: &Options) -> anyhow::Result<(St
         Some(time) if time > latest => (0, latest),
         Some(_) => (1, manifest.at),
     };
+    let ranked =
+        backups.iter().map(|(latest, _, name, manifest)| (rank(*latest, manifest), name, manifest));
+    let choices = best_of_each_deployment(ranked.collect());
+    ensure!(
+        choices.len() <= 1,
+        "{} holds backups of {} deployments; choose one with\n{}",
+        options.store,
+        choices.len(),
+        choices.join("\n")
+    );
     let best = backups.into_iter().max_by_key(|(latest, _, _, manifest)| rank(*latest, manifest));
     let (_, age, name, manifest) = best.with_context(not_found)?;
     if let Some((_, orphan)) =
@@ -63,6 +74,24 @@ pub(super) fn choose(store: &dyn Store, options: &Options) -> anyhow::Result<(St
         bail!("{UNKNOWN}: {orphan}/{MANIFEST} is missing");
     }
     Ok((name, manifest))
+}
+
+/// Describes each deployment's backup with the highest rank.
+fn best_of_each_deployment<R: Ord + Copy>(
+    mut backups: Vec<(R, &String, &Manifest)>,
+) -> Vec<String> {
+    backups.sort_by_key(|(_, _, manifest)| std::cmp::Reverse(manifest.at));
+    let mut choices = Vec::new();
+    while let Some(&(_, _, newest)) = backups.first() {
+        let mut lineage = Lineage::new(newest, Evidence::Address);
+        let mut own = vec![backups.remove(0)];
+        own.extend(backups.extract_if(.., |(_, _, manifest)| lineage.admit(manifest)));
+        choices.extend(own.iter().max_by_key(|(rank, ..)| *rank).map(|(_, name, manifest)| {
+            let masters = Vec::from_iter(manifest.shards.iter().map(|shard| &*shard.master));
+            format!("  --name {name}    taken at {:.0} of {}", manifest.at, masters.join(", "))
+        }));
+    }
+    choices
 }
 
 pub(in crate::backup) struct Plan<'a> {
