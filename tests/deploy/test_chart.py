@@ -83,6 +83,7 @@ def test_rendered_manifests_are_valid(name):
     ({"resources": {"limits": {"memory": "much"}}}, "'much' is no amount of memory"),
     ({"masterService": {"enabled": True}, "settings": {"proxy-port": 1}}, "sets the proxy ports itself"),
     ({"backup": {"store": "s3://a/b"}, "restore": {"store": "s3://a/b/"}}, "backup.store equals restore.store"),
+    ({"backup": {"store": "s3://a/b"}, "encryption": {"secretName": "keys"}}, "backup.recipients"),
     ({"backup": {"store": "/backups"}}, "backup.claimName has to name"),
     ({"restore": {"store": "/backups"}}, "restore.claimName has to name"),
 ])

@@ -108,6 +108,9 @@ backup:
   follow: false
   # Retention: a count (7) or a duration (14d). If empty, all backups are kept.
   keep: ""
+  # Public keys from age-keygen that the backups are encrypted to. With `encryption`, set these or allowPlaintext.
+  recipients: []
+  allowPlaintext: false
   # A Secret with environment variables: AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_ENDPOINT_URL, AWS_REGION.
   secretName: ""
   # A PersistentVolumeClaim that is mounted at /backups.
@@ -118,8 +121,13 @@ restore:
   store: ""
   # Point in time to restore, such as 2026-11-21T10:00:00Z. Requires a backup made with `follow`.
   toTime: ""
+  # The backup to restore. Required if the store holds backups of several deployments.
+  name: ""
+  # Allows restoring an encrypted cluster's backup into a release without `encryption`.
+  allowPlaintext: false
   # Allows backup.store to be the same store. Set it only if the release that wrote the backups no longer runs.
   replacesSource: false
+  # As for `backup`. For an encrypted backup, add the private key as BACKUP_IDENTITY.
   secretName: ""
   claimName: ""
 

@@ -265,6 +265,11 @@ spec:
                       x-kubernetes-int-or-string: true
                       minimum: 1
                       pattern: "^([1-9][0-9]*[hdw]?)?$"
+                    recipients:
+                      description: Public keys from age-keygen that the backups are encrypted to.
+                      type: array
+                      items: {type: string, pattern: "^age1[a-z0-9]+$"}
+                    allowPlaintext: {type: boolean, description: Allows unencrypted backups of an encrypted cluster.}
                     secretName: &storeSecret
                       description: A Secret with environment variables, such as AWS_ACCESS_KEY_ID.
                       type: string
@@ -287,6 +292,8 @@ spec:
                       description: The point in time to restore, such as 2026-11-21T10:00:00Z. It needs a continuous backup.
                       type: string
                       pattern: "^([0-9]{4}-[0-9]{2}-[0-9]{2}[Tt][0-9:]{8}.*)?$"
+                    name: {type: string, minLength: 1, description: "The backup, if the store has those of several deployments."}
+                    allowPlaintext: {type: boolean, description: Allows an unencrypted copy of an encrypted cluster.}
                     replacesSource:
                       description: Allows backup.store to be the same store. Set it only if the source no longer runs.
                       type: boolean

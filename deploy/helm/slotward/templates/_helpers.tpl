@@ -208,7 +208,7 @@ spec:
 
 {{/* Identifies the source of a restore; empty without one. */}}
 {{- define "slotward.restoreId" -}}
-{{- with .Values.restore }}{{ if .store }}{{ list .store .claimName .toTime | toJson | sha256sum | trunc 8 }}{{ end }}{{ end }}
+{{- with .Values.restore }}{{ if .store }}{{ concat (list .store .claimName .toTime) (compact (list .name)) | toJson | sha256sum | trunc 8 }}{{ end }}{{ end }}
 {{- end }}
 
 {{- define "slotward.containerSecurity" -}}
