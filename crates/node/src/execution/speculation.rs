@@ -53,9 +53,10 @@ impl Speculation {
 }
 
 impl ExecutionContext<'_> {
-    /// Whether scripts may speculate. `MONITOR` would show the commands of an abandoned attempt.
+    /// Whether scripts may speculate. `MONITOR` would show the commands of an abandoned attempt, and
+    /// that attempt would use up `ASKING`.
     pub(super) fn may_speculate(&self) -> bool {
-        !self.node.observe.has_watchers() && self.admission.can_undo_writes()
+        !self.node.observe.has_watchers() && self.admission.can_undo_writes() && !self.conn.asking
     }
 
     /// Starts a speculation. The undo log must be open.

@@ -50,6 +50,7 @@ pub(super) enum ScriptWait {
     /// All slots.
     All,
     /// The exclusive multi-slot lock. The wait is bounded, since the script already holds a slot.
+    /// A script that speculates runs again instead, so this is for the debugger and for modules.
     MultiSlotLock,
     /// A short delay before retrying.
     Retry,
@@ -530,7 +531,8 @@ impl ScriptHost<'_, '_> {
         let Session { locks, flags: declared, .. } = &*self.session;
         if locks.locked.slots().next().is_some() || !is_cluster {
             let may_cross = !is_cluster
-                || locks.exclusive.is_some()
+                // A command such as `SCAN` has already crossed slots.
+                || locks.locked.slots().nth(1).is_some()
                 || declared.is_none_or(|flags| flags.contains(ScriptFlags::CROSS_SLOT));
             if !may_cross {
                 return Err(CROSS_SLOT.into());
@@ -552,6 +554,11 @@ impl ScriptHost<'_, '_> {
     fn lock_all_slots(&mut self) -> Result<(), CallError> {
         if self.session.locks.locked.slots().count() == usize::from(Slot::COUNT) {
             return Ok(());
+        }
+        // A module's command cannot be undone, so its success must not depend on a lock being free.
+        let Session { locks, module_depth, caller_is_exclusive, .. } = &*self.session;
+        if *module_depth > 0 && locks.exclusive.is_none() && !caller_is_exclusive {
+            return Err(CROSS_SLOT.into());
         }
         self.lock_exclusively()?;
         self.session.waiting_for = Some(ScriptWait::All);

@@ -9,10 +9,9 @@
 //! clock. A CPU-bound script moves to a dedicated [`thread`]. After `busy-reply-threshold`,
 //! commands that it blocks get `BUSY`.
 //!
-//! Locking: a script starts with the slots of its declared keys. In standalone mode, one that may
-//! need others [speculates](super::speculation), or takes [`Barrier::multi_slot_lock`] exclusively
-//! and locks slots on demand. In a cluster, a script's keys share one slot. To access another slot,
-//! the script may only try-lock the multi-slot lock, because it already holds a slot.
+//! Locking: a script starts with the slots of its declared keys. One that may need others
+//! [speculates](super::speculation), or takes [`Barrier::multi_slot_lock`] exclusively and locks
+//! slots on demand. So it has that lock before its first write that cannot be undone.
 //!
 //! **Invariants:** a script's effects are appended to the log atomically, under all its locks; a
 //! script that has written runs to completion, even if its connection closes, unless it is

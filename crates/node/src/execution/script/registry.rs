@@ -46,8 +46,6 @@ pub struct Scripts {
     /// Number of running scripts past `busy-reply-threshold`.
     busy: AtomicUsize,
     busy_changed: Notify,
-    /// Whether the script that holds the multi-slot lock waits for the disk.
-    pub(super) lock_holder_waits_for_disk: AtomicBool,
     /// Total memory usage of all interpreters, in bytes.
     pub memory_bytes: AtomicUsize,
 }

@@ -1,7 +1,6 @@
 //! Suspending, resuming and finishing a running script.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use slotward_commands::{CmdError, CommandId};
@@ -316,10 +315,6 @@ async fn wait_for_locks(worker: &Worker, session: &mut Session) {
                     return;
                 }
                 tokio::time::sleep(Duration::from_millis(1)).await;
-                // A holder that waits for the disk does not wait for us, so the attempts start over.
-                if worker.node.scripts.lock_holder_waits_for_disk.load(Ordering::Relaxed) {
-                    return;
-                }
             }
             session.multi_slot_timed_out = true;
         }

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use slotward_commands::{CmdError, CommandId, Flags, parse_integer};
-use slotward_keyspace::Locked;
 use slotward_node_base::platform::barrier::BarrierGuard;
 use slotward_resp::Args;
 use slotward_script::{Script, ScriptFlags, Sha, Step};
@@ -232,12 +231,9 @@ impl ExecutionContext<'_> {
         callee.uses_declared_keys && !self.node.keyspace.has_cross_slot_rules()
     }
 
-    /// Whether a script outside a cluster may need slots that it could not wait for.
+    /// Whether a script may need slots that it could not wait for.
     fn must_speculate(&self, callee: &Callee, locks: &ScriptLocks) -> bool {
-        !self.keeps_to_its_keys(callee)
-            && locks.exclusive.is_none()
-            && !self.admission.live.settings.cluster_enabled
-            && self.conn.debug.is_none()
+        !self.keeps_to_its_keys(callee) && locks.exclusive.is_none() && self.conn.debug.is_none()
     }
 
     /// Sends the script to `MONITOR` clients, ahead of the commands it runs.
@@ -297,23 +293,14 @@ impl ExecutionContext<'_> {
         if delays_barrier(self.worker, argv) {
             return Err(wait(ParkReason::Barrier));
         }
-        let needs_exclusive = || match self.admission.live.settings.cluster_enabled {
-            // A follower's applier may lock several slots, so taking the lock later could deadlock.
-            true => {
-                callee.flags.is_some_and(|flags| flags.contains(ScriptFlags::CROSS_SLOT))
-                    && !self.node.regions.gate().is_writable()
-            }
-            false => {
-                !self.may_speculate() || !self.worker.script_history.of(argv).should_speculate()
-            }
-        };
-        if !self.keeps_to_its_keys(callee) && needs_exclusive() {
-            let exclusive =
-                ExclusiveGuard::try_acquire(self.worker).ok_or(wait(ParkReason::MultiSlotLock))?;
-            return Ok(ScriptLocks::new(Locked::new(), Some(exclusive)));
-        }
-        let locked = locking::try_lock(self.node, slots).ok_or(wait(ParkReason::Keys))?;
-        Ok(ScriptLocks::new(locked, None))
+        let needs_exclusive = !self.keeps_to_its_keys(callee)
+            && (!self.may_speculate() || !self.worker.script_history.of(argv).should_speculate());
+        let reason = if needs_exclusive { ParkReason::MultiSlotLock } else { ParkReason::Keys };
+        let acquire = || ExclusiveGuard::try_acquire(self.worker).ok_or(wait(reason));
+        let exclusive = needs_exclusive.then(acquire).transpose()?;
+        let slots = initial_slots(self.worker, slots, needs_exclusive);
+        let locked = locking::try_lock(self.node, slots).ok_or(wait(reason))?;
+        Ok(ScriptLocks::new(locked, exclusive))
     }
 
     /// Finds the command's script and compiles it in the interpreter.
@@ -492,6 +479,12 @@ pub(crate) async fn wait_for_barrier(worker: &Worker, argv: Args<'_>) {
     }
 }
 
+/// The declared slots that a script locks before it starts. Under the exclusive multi-slot lock it
+/// can lock them on demand, but routing in a cluster holds only for locked slots.
+fn initial_slots<'s>(worker: &Worker, slots: &'s [Slot], exclusive: bool) -> &'s [Slot] {
+    if exclusive && !worker.node.is_cluster() { &[] } else { slots }
+}
+
 /// Locks slots, after the multi-slot lock if `exclusive` is set.
 pub(crate) async fn acquire_locks<'w>(
     worker: &'w Worker,
@@ -566,10 +559,10 @@ pub(crate) async fn run_parked(
                 return batch.refresh_admission().map(|()| true);
             }
             ParkReason::Keys | ParkReason::MultiSlotLock => {
-                // With the exclusive multi-slot lock, slots are locked on demand.
                 let exclusive = reason == ParkReason::MultiSlotLock;
                 let waits_for = (!exclusive).then_some(key_slots);
-                let locks = acquire_locks(worker, waits_for.unwrap_or_default(), exclusive);
+                let locks =
+                    acquire_locks(worker, initial_slots(worker, key_slots, exclusive), exclusive);
                 let (_barrier_guard, locks) =
                     match or_busy(&worker.node, waits_for, info.flags, locks).await {
                         Ok(locks) => locks,

@@ -139,10 +139,6 @@ impl Session {
         let mut values = self.values.take().expect("the script has asked for values");
         let locations = std::mem::take(&mut values.wanted);
         tier.load_waits.fetch_add(1, Ordering::Relaxed);
-        let is_exclusive = self.locks.exclusive.is_some();
-        if is_exclusive {
-            node.scripts.lock_holder_waits_for_disk.store(true, Ordering::Relaxed);
-        }
         let mut prefetch = pin!(tier.prefetch(&locations));
         while values.error.is_none() {
             if let Ok(reads) = tokio::time::timeout(CHECK_INTERVAL, &mut prefetch).await {
@@ -159,8 +155,5 @@ impl Session {
             }
         }
         self.values = Some(values);
-        if is_exclusive {
-            node.scripts.lock_holder_waits_for_disk.store(false, Ordering::Relaxed);
-        }
     }
 }

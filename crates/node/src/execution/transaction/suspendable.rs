@@ -56,9 +56,13 @@ pub(super) async fn try_exec(
             };
         batch.refresh_admission()?;
         // Checked under the locks, because a function may have been replaced meanwhile.
-        let is_speculative = !exclusive && !is_cluster && !keeps_to_its_keys(worker, transaction);
+        let is_speculative = !exclusive && !keeps_to_its_keys(worker, transaction);
         // Undoing a write to a watched key would leave its watch dirty.
-        if is_speculative && !(watched.is_empty() && batch.context().may_speculate()) {
+        if is_speculative
+            && (!watched.is_empty()
+                || has_module(worker, transaction)
+                || !batch.context().may_speculate())
+        {
             exclusive = true;
             continue;
         }
@@ -85,6 +89,12 @@ fn keeps_to_its_keys(worker: &Worker, transaction: &Transaction) -> bool {
             Exec::Script(invocation) => script::is_proven(worker, invocation, argv),
             _ => true,
         })
+}
+
+/// Whether the transaction has a module's command, which cannot run twice.
+fn has_module(worker: &Worker, transaction: &Transaction) -> bool {
+    let commands = &worker.node.commands;
+    transaction.commands().any(|(id, _)| matches!(commands.info(id).exec, Exec::Module(_)))
 }
 
 /// Runs the queued commands. Returns `false` if they were abandoned and rolled back.
