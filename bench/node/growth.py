@@ -201,6 +201,7 @@ MODULE_CASES = {
     "fuzzy": pattern("%%{}%%"),
     "wildcard": pattern("w'{0[0]}?{0[2]}*{0[6]}'"),
     "infix": pattern("*{:.4}*"),
+    "pattern of all terms": Case(2000, lambda n: [("FT.SEARCH", "i", "w'?*'", "TIMEOUT", 0, "DIALECT", 2)], index),
     "TDIGEST.QUANTILE": Case(500, lambda n: [("TDIGEST.QUANTILE", "t", "0.5", "0.99")] * 2000,
                              lambda n: [("TDIGEST.CREATE", "t", "COMPRESSION", 1000), ("TDIGEST.ADD", "t", *range(n))]),
 }

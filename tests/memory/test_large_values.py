@@ -3,6 +3,7 @@
 import threading
 
 import pytest
+import redis
 
 from memory.usage import MIB, peak_bytes, used
 from support import seeds
@@ -63,6 +64,9 @@ def test_one_indexed_document_does_not_evict_the_cache(start_node):
     node.call("MSET", "a", 1, "b", 2)
     node.call("HSET", "doc:distinct", "text", " ".join(f"word{number}" for number in range(300_000)))
     node.call("HSET", "doc:repeated", "text", "word1 " * 100_000)
-    assert node.call("FT.SEARCH", "i", "word1", "NOCONTENT") == [1, "doc:repeated"]
+    with pytest.raises(redis.ResponseError, match="incomplete: indexing 'doc:distinct'"):
+        node.call("FT.SEARCH", "i", "word1", "NOCONTENT")
     assert "that 'maxmemory' allows" in str(node.call("FT.INFO", "i")).replace("\\", "")
     assert node.call("DBSIZE") == 4
+    node.call("RENAME", "doc:distinct", "outside")
+    assert node.call("FT.SEARCH", "i", "word1", "NOCONTENT") == [1, "doc:repeated"]

@@ -118,6 +118,9 @@ def test_a_restarted_node_is_ready_when_its_indexes_are(start_node, appendonly):
     slow = ("FT.AGGREGATE", "i", "*", "LOAD", 1, "@price", "GROUPBY", 0, "REDUCE", "SUM", 1, "@price")
     node.call("CONFIG", "SET", "search-timeout", 1)
     with pytest.raises(redis.ResponseError, match="Timeout"):
+        node.call(*slow, protocol=3)
+    node.call("CONFIG", "SET", "search-on-timeout", "return")
+    with pytest.raises(redis.ResponseError, match="Timeout"):
         node.call(*slow)
     assert node.call(*slow, protocol=3)["warning"] == ["Timeout limit was reached"]
 

@@ -78,15 +78,15 @@ def test_a_query_ends_at_its_time(node: Process) -> None:
         rows = node.call(*SUMS, "TIMEOUT", str(timeout_ms))[1:]
         return int(rows[0][1]) if rows else 0
 
-    # On a slow machine the shortest timeouts can end before the first document.
-    counts = (counted(2**power) for power in range(12))
-    assert 0 < next(filter(None, counts), 0) < DOCUMENTS
-    node.call("CONFIG", "SET", "search-on-timeout", "fail")
+    with pytest.raises(redis.ResponseError, match="Timeout limit was reached"):
+        node.call(*SUMS, "TIMEOUT", "1")
+    node.call("CONFIG", "SET", "search-on-timeout", "return")
     try:
-        with pytest.raises(redis.ResponseError, match="Timeout limit was reached"):
-            node.call(*SUMS, "TIMEOUT", "1")
+        # On a slow machine the shortest timeouts can end before the first document.
+        counts = (counted(2**power) for power in range(12))
+        assert 0 < next(filter(None, counts), 0) < DOCUMENTS
     finally:
-        node.call("CONFIG", "SET", "search-on-timeout", "return")
+        node.call("CONFIG", "SET", "search-on-timeout", "fail")
 
 
 def test_a_cursor_loses_no_row_when_its_time_runs_out(node: Process) -> None:

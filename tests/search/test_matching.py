@@ -89,7 +89,7 @@ def test_text_is_cut_between_characters(node):
     create(node, "p", "TEXT", "PHONETIC", "dm:en", "g", "TAG", "CASESENSITIVE")
     node.hset("d", mapping={"p": "Søren Rene\u0301e Dvořák", "g": "日" * 2000, "s": "あ、い。"})
     assert found(node, "soren renee dvorak") == {"d"}
-    assert node.execute_command("FT.TAGVALS", "i", "g") == ["日" * 1365]
+    assert node.execute_command("FT.TAGVALS", "i", "g") == ["日" * 2000]
     for expression, want in [("substr(@s,0,4)", "あ"), ("substr(@s,4,99)", "、い。"),
                              ("split(@s,'、','。')", ["あ", "い"])]:
         assert node.execute_command("FT.AGGREGATE", "i", "*", "LOAD", 1, "@s", "APPLY", expression)[1][-1] == want
@@ -144,6 +144,10 @@ def test_a_path_that_fails_is_an_indexing_error(node):
     info = node.execute_command("FT.INFO", "i")
     assert int(info[info.index("hash_indexing_failures") + 1]) == 1
     assert "takes too long" in str(info)
+    with pytest.raises(redis.ResponseError, match="incomplete: indexing 'd'"):
+        node.execute_command("FT.SEARCH", "i", "*")
+    node.delete("d")
+    assert node.execute_command("FT.SEARCH", "i", "*") == [0]
 
 
 def test_redis_stacks_error_texts_are_a_setting(start_node):

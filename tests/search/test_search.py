@@ -585,12 +585,19 @@ def test_chinese_words_are_found_within_sentences(node: Process) -> None:
 
 
 def test_settings_say_how_far_patterns_go(start_node: Callable[..., Process]) -> None:
-    node = start_node("--search-max-prefix-expansions", "2")
+    node = start_node("--search-max-prefix-expansions", "2", "--search-min-prefix", "2")
     create(node)
     for word in ("rea", "reb", "rec"):
         node.call("HSET", f"book:{word}", "title", word)
+    for query in ("re*", "a*"):
+        with pytest.raises(redis.ResponseError, match="would be incomplete"):
+            found(node, query)
+    node.call("CONFIG", "SET", "search-partial-results", "yes")
     assert (found(node, "re*"), found(node, "r*")) == (["book:rea", "book:reb"], [])
-    node.call("CONFIG", "SET", "search-max-prefix-expansions", "9", "search-min-prefix", "1")
+    reply = node.call("FT.SEARCH", "books", "re*", protocol=3)
+    assert reply["warning"] == ["Max prefix expansions limit was reached"]
+    node.call("CONFIG", "SET", "search-partial-results", "no")
+    node.call("CONFIG", "SET", "search-max-prefix-expansions", "3", "search-min-prefix", "1")
     assert len(found(node, "r*")) == 3
 
 

@@ -143,7 +143,10 @@ def test_settings_limit_answers(start_node: Callable[..., Process]) -> None:
     node.call("FT.CREATE", "items", "SCHEMA", "n", "NUMERIC")
     for number in range(20):
         node.call("HSET", f"item:{number}", "n", number)
-    assert (len(rows(node, "*")), len(keys(node, "*", "LIMIT", "10", "10"))) == (12, 2)
+    assert (len(rows(node, "*")), len(keys(node, "*", "LIMIT", "10", "2"))) == (12, 2)
+    assert len(keys(node, "@n:[0 11]", "LIMIT", "10", "10")) == 2
+    with pytest.raises(redis.ResponseError, match="LIMIT exceeds maximum of 12"):
+        keys(node, "*", "LIMIT", "10", "10")
     with pytest.raises(redis.ResponseError, match="LIMIT exceeds maximum of 12"):
         rows(node, "*", "LIMIT", "0", "13")
     for name, value in [("MAXAGGREGATERESULTS", "-1"), ("FORK_GC_RUN_INTERVAL", "5")]:
@@ -202,9 +205,10 @@ def fill_words(master: Process, client: Any) -> None:
     pipe.execute()
 
 
-def check_a_pattern_that_is_cut_warns(process: Process) -> None:
+def check_a_pattern_is_not_cut(process: Process) -> None:
+    assert process.call("FT.SEARCH", "words", "wo*", "LIMIT", "0", "0") == [900]
     for command in ("FT.SEARCH", "FT.AGGREGATE"):
-        assert warnings(process, command, "words", "wo*") == ["Max prefix expansions limit was reached"]
+        assert warnings(process, command, "words", "wo*") == []
         assert warnings(process, command, "words", "word1*") == []
 
 
@@ -247,7 +251,7 @@ def check_rows_have_scores_and_sort_keys(process: Process) -> None:
 
 
 def check_whole_answers(process: Process, masters: int) -> None:
-    check_a_pattern_that_is_cut_warns(process)
+    check_a_pattern_is_not_cut(process)
     check_info_counts_all(process)
     check_spelling_knows_all_words(process)
     check_profile_tells_each_part(process, masters)

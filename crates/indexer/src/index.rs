@@ -1,6 +1,6 @@
 //! A search index and its documents.
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering};
 use std::time::Instant;
@@ -55,6 +55,8 @@ pub struct Content {
     /// Keys written during the scan that failed to index. Prevents the scan from counting them
     /// again.
     pub(super) failed_keys: HashSet<Box<[u8]>>,
+    /// Keys whose documents are valid, but too large to index, and why.
+    oversized_keys: BTreeMap<Box<[u8]>, SearchError>,
     /// The position after the last rename that `keys` reflects.
     pub(super) renames_applied: RenamePosition,
     /// The memory of the saved graphs, while they are being restored.
@@ -72,6 +74,7 @@ impl SearchIndex {
                 index: Index::new(definition, seed),
                 keys: Keys::new(seed),
                 failed_keys: HashSet::new(),
+                oversized_keys: BTreeMap::new(),
                 renames_applied: 0,
                 restore_memory: None,
             }),
@@ -171,6 +174,7 @@ impl SearchIndex {
 impl Content {
     /// Indexes a key's document, or removes it for `None`. Returns false if indexing fails.
     pub(super) fn put(&mut self, key: &[u8], document: Option<&DocumentCopy>) -> bool {
+        self.oversized_keys.remove(key);
         let Some(document) = document.filter(|document| self.index.passes_filter(*document)) else {
             if let Some(doc_id) = self.keys.remove(key) {
                 self.index.remove(doc_id);
@@ -179,13 +183,20 @@ impl Content {
         };
         let old_id = self.keys.doc_id(key);
         let locator = self.keys.add(key);
-        let Ok(doc_id) = self.index.put(old_id, locator, document) else {
+        match self.index.put(old_id, locator, document) {
+            Ok(doc_id) => {
+                self.on_indexed(locator, doc_id, document);
+                true
+            }
             // The index has recorded the error.
-            self.keys.remove(key);
-            return false;
-        };
-        self.on_indexed(locator, doc_id, document);
-        true
+            Err(error) => {
+                self.keys.remove(key);
+                if error.is_over_limit() {
+                    self.oversized_keys.insert(key.into(), error);
+                }
+                false
+            }
+        }
     }
 
     fn on_indexed(&mut self, locator: Locator, doc_id: DocId, document: &DocumentCopy) {
@@ -197,6 +208,9 @@ impl Content {
     pub(super) fn rename(&mut self, from: &[u8], to: &[u8], applied: RenamePosition) {
         self.put(to, None);
         self.keys.rename(from, to);
+        if let Some(error) = self.oversized_keys.remove(from) {
+            self.oversized_keys.insert(to.into(), error);
+        }
         self.renames_applied = applied;
     }
 
@@ -210,6 +224,7 @@ impl Content {
         for document in documents.iter().filter(|doc| !self.failed_keys.contains(&doc.key)) {
             if threads.is_some()
                 && !self.keys.has(&document.key)
+                && !self.oversized_keys.contains_key(&document.key)
                 && self.index.passes_filter(document)
             {
                 new.push((self.keys.add(&document.key), document));
@@ -233,6 +248,11 @@ impl Content {
     /// The key of a matched document. `None` if it was deleted.
     pub fn key(&self, locator: Locator) -> Option<&[u8]> {
         self.keys.key(locator)
+    }
+
+    /// A key whose document is too large to index, and why.
+    pub fn oversized_key(&self) -> Option<(&[u8], &SearchError)> {
+        self.oversized_keys.first_key_value().map(|(key, error)| (&**key, error))
     }
 
     /// The ID of the document stored at `key`.

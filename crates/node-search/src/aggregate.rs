@@ -16,7 +16,7 @@ use super::fan_out::{self, IndexRequest, PartialResult};
 use super::lines::{self, Fields, ReplyRow, ReplyRows, load_fields, loads_all};
 use super::profile::{self, Profile, Profiler};
 use super::query::{QueryTimings, RunningQuery, command_error, yield_to_clients};
-use super::settings::{check_timeout, client_defaults, defaults};
+use super::settings::{check_complete, client_defaults, defaults};
 use super::warnings::Warnings;
 use super::{cursors, find_index};
 
@@ -154,12 +154,10 @@ fn start_query(
     let names: Vec<_> =
         request.aggregation.sources().iter().map(|source| source.field.clone()).collect();
     // A shard computes a cursor's whole result at once, and could not resume it after a timeout.
-    let settings = &call.live.settings;
-    let timeout = request.options.timeout_ms;
     let timeout = if slots.is_some() && request.cursor.is_some() {
-        timeout.filter(|_| settings.search_on_timeout == "fail").unwrap_or(0)
+        0
     } else {
-        timeout.unwrap_or(settings.search_timeout)
+        request.options.timeout_ms.unwrap_or(call.live.settings.search_timeout)
     };
     let query_options = (request.options.dialect, timeout);
     RunningQuery::new(index.clone(), run, &names, query_options, slots)
@@ -278,10 +276,14 @@ pub(super) async fn run(
         }
     };
     if let Some(options) = cursor {
+        // An older master may have timed out, and cannot resume.
+        check_complete(call, pipeline.warnings, true)?;
         return cursors::open(call, &index, pipeline, options).await;
     }
     let reply_rows = pipeline.all_rows(call).await?;
-    check_timeout(call, pipeline.warnings.timed_out && !is_profiled, timeout_ms.is_some())?;
+    if !is_profiled {
+        check_complete(call, pipeline.warnings, timeout_ms.is_some())?;
+    }
     if let Some(profiler) = profiler {
         profiles.push(
             profiler.finish(call, &index, None, (pipeline.timings, pipeline.warnings)).await?,

@@ -21,6 +21,7 @@ use super::query::yield_to_clients;
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// Maximum build time in a transaction or script, which blocks all other clients.
 const LOCKED_BUILD_MAX: Duration = Duration::from_millis(500);
+const KEY_BYTES_SHOWN: usize = 256;
 
 /// Waits until the index can answer a query with these arguments completely. Returns the index, or
 /// the one that has replaced it.
@@ -51,6 +52,9 @@ pub(super) async fn complete_index(
                 .filter(|new| new.definition().prefixes == definition.prefixes);
             index = current.ok_or_else(|| index_not_found(call, &index.name))?;
         } else if is_complete && index.definition().fields.len() == definition.fields.len() {
+            if !settings.search_partial_results {
+                check_all_indexed(&index)?;
+            }
             return Ok(index);
         } else if search.is_scanning(&index) {
             if started.elapsed() >= timeout {
@@ -62,6 +66,19 @@ pub(super) async fn complete_index(
             }
         }
     }
+}
+
+/// Fails while a valid document is missing from the index because of its size.
+fn check_all_indexed(index: &SearchIndex) -> Result<(), CmdError> {
+    index.read(|content| {
+        let Some((key, cause)) = content.oversized_key() else { return Ok(()) };
+        let key = key[..key.len().min(KEY_BYTES_SHOWN)].escape_ascii();
+        let text = format!(
+            "OOM The result would be incomplete: indexing '{key}' has failed. {cause}. Delete or \
+             shorten that document, or remove the cause and write it again"
+        );
+        Err(CmdError::Other(text.into()))
+    })
 }
 
 fn not_ready(progress: f64) -> CmdError {

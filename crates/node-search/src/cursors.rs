@@ -9,7 +9,8 @@ use slotward_search::CursorOptions;
 
 use super::aggregate::Pipeline;
 use super::find_index;
-use super::settings::check_timeout;
+use super::settings::check_complete;
+use super::warnings::Warnings;
 
 /// Replies with the first page and a cursor for the rest.
 pub(super) async fn open(
@@ -48,7 +49,8 @@ async fn reply_rows(
     count: usize,
 ) -> Result<bool, CmdError> {
     let rows = pipeline.next_rows(call, count).await?;
-    check_timeout(call, pipeline.warnings.timed_out, true)?;
+    // A timeout loses no row: the next read resumes the query.
+    check_complete(call, Warnings { timed_out: false, ..pipeline.warnings }, true)?;
     call.reply.array(2);
     pipeline.reply(call.reply, &rows, rows.len() as u64);
     Ok(rows.len() == count || !pipeline.is_exhausted())

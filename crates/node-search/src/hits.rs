@@ -20,7 +20,7 @@ use super::collect::collect;
 use super::fan_out::{self, IndexRequest, PartialResult};
 use super::profile::{self, Profile, Profiler};
 use super::query::{Match, QueryTimings, RunningQuery, command_error, prepare_loads};
-use super::settings::{check_timeout, client_defaults, defaults};
+use super::settings::{check_complete, client_defaults, defaults};
 use super::warnings::Warnings;
 use super::{find_index, wire};
 
@@ -90,11 +90,11 @@ pub(super) async fn run(
         search_local(call, &index, (&definition, &request), None, is_profiled.then_some(started))
             .await?
     };
-    check_timeout(
-        call,
-        found.warnings.timed_out && !is_profiled,
-        request.options.timeout_ms.is_some(),
-    )?;
+    // A profile shows the warnings, and is needed most for a query that fails.
+    if !is_profiled {
+        check_complete(call, found.warnings, request.options.timeout_ms.is_some())?;
+    }
+    request.check_page(found.total).map_err(command_error)?;
     let profiles = (&found.profiles[..], started, "Sorter");
     profile::reply(call.reply, profiles, |out| reply(out, &request, &found));
     Ok(())

@@ -19,7 +19,7 @@ use super::fan_out::{self, IndexRequest, PartialResult};
 use super::hits::{self, Hit};
 use super::lines::{self, ReplyRow, ReplyRows};
 use super::query::{Match, command_error};
-use super::settings::{check_timeout, defaults};
+use super::settings::{check_complete, defaults};
 use super::warnings::Warnings;
 use super::{find_index, profile, wire};
 
@@ -65,7 +65,7 @@ pub(super) async fn hybrid(call: &mut NodeCall<'_>) -> CommandResult {
     } else {
         results = hybrid_search_local(call, &index, &request, None).await?;
     }
-    check_timeout(call, results.warnings.iter().any(|flags| flags.timed_out), true)?;
+    results.warnings.iter().try_for_each(|warnings| check_complete(call, *warnings, true))?;
     request.keep_best(&mut results.found);
     let mut warnings = Vec::new();
     for (name, own) in SEARCH_NAMES.iter().zip(results.warnings) {

@@ -7,7 +7,13 @@ use slotward_resp::Protocol;
 use slotward_search::{Dialect, PatternLimits, Scorer, Settings};
 use slotward_types::glob_match;
 
-use super::warnings::TIMED_OUT;
+use super::warnings::Warnings;
+
+const TIMED_OUT: &str = "Timeout limit was reached. Give the query a longer TIMEOUT, or set \
+    'search-on-timeout' to 'return' for partial results";
+const TRUNCATED: &str = "The result would be incomplete: a pattern is shorter than \
+    'search-min-prefix' or has more terms than 'search-max-prefix-expansions', or the query has too \
+    many pattern matches or nearest neighbours. Narrow the query, or change the setting";
 
 /// The source of an option's value.
 enum Source {
@@ -98,18 +104,21 @@ pub(super) fn client_defaults(call: &NodeCall<'_>) -> Settings {
     }
 }
 
-/// Fails a timed-out query if `search-on-timeout` forbids partial results, or the client could
-/// mistake them for complete ones. `is_evident` means that the query has its own `TIMEOUT`, or that
+/// Fails a query whose result is partial, unless the settings ask for that. After a timeout, the
+/// client must also be able to tell: `is_evident` means that the query has its own `TIMEOUT`, or that
 /// its reply shows the timeout even in RESP2.
-pub(super) fn check_timeout(
+pub(super) fn check_complete(
     call: &NodeCall<'_>,
-    timed_out: bool,
+    warnings: Warnings,
     is_evident: bool,
 ) -> CommandResult {
     let settings = &call.live.settings;
+    if warnings.is_truncated && !settings.search_partial_results {
+        return Err(CmdError::text(TRUNCATED));
+    }
     let may_be_partial =
         is_evident || settings.search_partial_results || call.reply.protocol() != Protocol::Resp2;
-    let fails = timed_out && (settings.search_on_timeout == "fail" || !may_be_partial);
+    let fails = warnings.timed_out && (settings.search_on_timeout == "fail" || !may_be_partial);
     if fails { Err(CmdError::text(TIMED_OUT)) } else { Ok(()) }
 }
 
@@ -117,6 +126,7 @@ pub(super) fn check_timeout(
 pub(super) fn config(call: &mut NodeCall<'_>) -> CommandResult {
     let name = call.arg(2).to_ascii_uppercase();
     if (call.is_word(1, "GET") || call.is_word(1, "HELP")) && call.argv.len() == 3 {
+        slotward_types::check_glob(&name)?;
         get(call, &name, call.is_word(1, "HELP"));
         return Ok(());
     }

@@ -3,15 +3,13 @@
 use serde::{Deserialize, Serialize};
 use slotward_resp::Reply;
 
-pub(super) const TIMED_OUT: &str = "Timeout limit was reached";
-
 /// The warnings of a reply.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Warnings {
     pub(crate) timed_out: bool,
     /// The index is being built.
     pub(crate) is_incomplete: bool,
-    /// A pattern exceeded the term expansion limit.
+    /// A limit has left out matches: see [`slotward_search::Run::is_truncated`].
     pub(crate) is_truncated: bool,
 }
 
@@ -26,7 +24,7 @@ impl Warnings {
     /// The messages for the client.
     pub(super) fn texts(self) -> impl Iterator<Item = &'static str> + Clone {
         let all = [
-            (self.timed_out, TIMED_OUT),
+            (self.timed_out, "Timeout limit was reached"),
             (self.is_incomplete, "The index is being built: documents may be missing"),
             (self.is_truncated, "Max prefix expansions limit was reached"),
         ];

@@ -173,9 +173,11 @@ impl Run {
         &self.columns
     }
 
-    /// Whether a pattern reached the expansion limit.
+    /// Whether a limit on patterns or on nearest neighbours has left out matches.
     pub fn is_truncated(&self) -> bool {
-        self.preparation.is_truncated()
+        let wanted = self.query.nearest.as_ref().map_or(0, |nearest| nearest.count);
+        let found = self.nearest.as_ref().map_or(0, Vec::len);
+        self.preparation.is_truncated() || (wanted > NEAREST_MAX && found == NEAREST_MAX)
     }
 
     /// The fraction of documents that the current pass has visited. Does not advance during pattern

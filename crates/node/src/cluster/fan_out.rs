@@ -16,7 +16,7 @@ use slotward_client::RespClient;
 use slotward_commands::CmdError;
 use slotward_keyspace::DbIndex;
 use slotward_node_base::services::cached_sockets::Purpose;
-use slotward_resp::{Args, KnownError, Value, encode_command};
+use slotward_resp::{Args, ErrorCode, KnownError, Value, encode_command};
 use slotward_topology::SlotRanges;
 use slotward_types::{NodeId, Slot};
 use tokio::sync::oneshot;
@@ -153,7 +153,7 @@ async fn receive<Q: ShardQuery>(
                 parts: Q::decode(&bytes).ok_or(CmdError::text(text))?,
             }));
         }
-        Ok(Err(error)) if KnownError::IndexUnavailable.matches(&error.to_string()) => {
+        Ok(Err(error)) if is_final(&error.to_string()) => {
             return Err(CmdError::Other(error.to_string().into()));
         }
         Ok(Err(error)) => *last_error = format!(" (last error: {error})"),
@@ -161,6 +161,11 @@ async fn receive<Q: ShardQuery>(
         Err(_) => {}
     }
     Ok(None)
+}
+
+/// Whether a retry would get the same error.
+fn is_final(error: &str) -> bool {
+    KnownError::IndexUnavailable.matches(error) || ErrorCode::of(error) == ErrorCode::Oom
 }
 
 /// Sends a query that covers no slots to the other nodes selected by `filter`, including replicas.

@@ -88,6 +88,9 @@ impl Language {
 
     /// Stems a lowercase word.
     pub(crate) fn stem(self, word: &str) -> String {
+        if word.len() > crate::text::WORD_BYTES_MAX {
+            return word.into();
+        }
         Stemmer::new(self.row().2).stem(word).into()
     }
 

@@ -13,7 +13,7 @@ use crate::plan::idf;
 use crate::query::{Kind, Node, Query};
 use crate::text::{StopWords, TermKind, Tokenizer, phonetic_code};
 
-/// Maximum number of patterns matched against each word. Further patterns are not highlighted.
+/// Maximum number of patterns matched against each word.
 const PATTERNS_MAX: usize = 64;
 
 /// Applies `HIGHLIGHT` and `SUMMARIZE` to returned fields.
@@ -55,7 +55,7 @@ impl Highlighter {
     /// Collects the query's terms.
     ///
     /// # Errors
-    /// If the index was created with `NOOFFSETS` or `NOHL`.
+    /// If the index was created with `NOOFFSETS` or `NOHL`, or the query has too many patterns.
     pub(crate) fn new(
         index: &Index,
         query: &Query,
@@ -80,6 +80,11 @@ impl Highlighter {
             language: query.language,
         };
         query.root.iter().for_each(|root| highlighter.add(index, root));
+        if highlighter.patterns.len() > PATTERNS_MAX {
+            return Err(SearchError::new(format!(
+                "HIGHLIGHT and SUMMARIZE are limited to {PATTERNS_MAX} patterns. Use fewer in the query"
+            )));
+        }
         Ok(highlighter)
     }
 
@@ -97,7 +102,7 @@ impl Highlighter {
                     self.add_term(index, TermKind::Phonetic, code, fields);
                 }
             }
-            Kind::Pattern(pattern) if self.patterns.len() < PATTERNS_MAX => {
+            Kind::Pattern(pattern) => {
                 let term_id = self.term_count();
                 self.patterns.push((
                     pattern.clone(),

@@ -5,6 +5,6 @@ mod pattern;
 mod scan;
 mod trigrams;
 
-pub(crate) use pattern::Pattern;
+pub(crate) use pattern::{FUZZY_CHARS_MAX, Pattern};
 pub(crate) use scan::Scan;
 pub(crate) use trigrams::Trigrams;

@@ -2,6 +2,12 @@
 
 use super::fuzzy::Automaton;
 use crate::bytes::contains;
+use crate::error::SearchError;
+
+/// Matching a wildcard pattern may take its length times that of the term.
+const WILDCARD_BYTES_MAX: usize = 1024;
+/// The [`Automaton`] has one bit for each character.
+pub(crate) const FUZZY_CHARS_MAX: usize = 128;
 
 /// A term pattern.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -30,6 +36,26 @@ pub(super) enum MatchResult {
 }
 
 impl Pattern {
+    /// Creates a wildcard pattern, unless it is too long.
+    pub(crate) fn wildcard(pattern: &[u8]) -> Result<Pattern, SearchError> {
+        if pattern.len() > WILDCARD_BYTES_MAX {
+            return Err(SearchError::new(format!(
+                "A wildcard pattern is limited to {WILDCARD_BYTES_MAX} bytes. Use a prefix, suffix or infix"
+            )));
+        }
+        Ok(Pattern::Wildcard(pattern.into()))
+    }
+
+    /// Creates a fuzzy pattern, unless it is too long.
+    pub(crate) fn fuzzy(word: &str, distance: u8) -> Result<Pattern, SearchError> {
+        if word.chars().count() > FUZZY_CHARS_MAX {
+            return Err(SearchError::new(format!(
+                "A fuzzy term is limited to {FUZZY_CHARS_MAX} characters. Search for the exact term"
+            )));
+        }
+        Ok(Pattern::Fuzzy(word.into(), distance))
+    }
+
     /// Maps the pattern's text, except for fuzzy patterns.
     pub(crate) fn map_text(&self, convert: impl Fn(&[u8]) -> Box<[u8]>) -> Pattern {
         match self {

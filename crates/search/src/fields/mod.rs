@@ -9,4 +9,4 @@ pub use geo::GeoUnit;
 pub(crate) use geo::{Area, Circle, GeoField, is_valid_point};
 pub(crate) use numeric::{NumericField, Range};
 pub(crate) use strings::StringColumn;
-pub(crate) use tag::{TAG_BYTES_MAX, TagField, split_list};
+pub(crate) use tag::{TagField, split_list};

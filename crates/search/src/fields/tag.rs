@@ -5,16 +5,12 @@ use std::sync::Arc;
 
 use slotward_types::Defrag;
 
-use crate::bytes::floor_boundary;
 use crate::definition::TagOptions;
 use crate::expand::Trigrams;
 use crate::store::{Dictionary, DocSet, IdRange, SparseVec};
 
 /// Separates JSON array elements in the column. This byte never occurs in UTF-8.
 const LIST_SEPARATOR: u8 = 0xff;
-
-/// Tags are truncated to this length, in queries too. This bounds the cost of pattern matching.
-pub(crate) const TAG_BYTES_MAX: usize = 4096;
 
 /// A tag column and its inverted index.
 ///
@@ -206,7 +202,6 @@ impl TagSplitter {
     }
 
     fn normalize<'t>(&self, tag: &'t [u8]) -> Cow<'t, [u8]> {
-        let tag = &tag[..floor_boundary(tag, TAG_BYTES_MAX)];
         let is_lower = |byte: &u8| byte.is_ascii() && !byte.is_ascii_uppercase();
         if self.case_sensitive || tag.iter().all(is_lower) {
             return Cow::Borrowed(tag);

@@ -37,18 +37,21 @@ impl Index {
         }
         let Some(bytes_max) = document.index_bytes_max() else { return Ok(()) };
         let mut terms = BTreeSet::new();
+        let mut bytes = 0;
         for (at, kind, text) in texts() {
             let ends_term = |byte: &u8| match kind {
                 FieldKind::Tag(options) => options.separator == Some(*byte),
                 _ => is_separator(*byte),
             };
             for term in text.split(ends_term) {
-                terms.insert(FixedState::default().hash_one(term));
-                if terms.len() * TERM_BYTES > bytes_max {
+                if terms.insert(FixedState::default().hash_one(term)) {
+                    bytes += TERM_BYTES.max(term.len());
+                }
+                if bytes > bytes_max {
                     let why = format!(
                         "The document needs more than the {bytes_max} bytes of index memory that 'maxmemory' allows"
                     );
-                    return Err((at, SearchError::new(why)));
+                    return Err((at, SearchError::over_limit(why)));
                 }
             }
         }

@@ -163,7 +163,9 @@ fn type_mismatch(item: &Item<'_>) -> SearchError {
         Item::Number(_) => "Invalid JSON type: Numeric type can represent only NUMERIC field",
         Item::Bool(_) => "Invalid JSON type: Boolean type can be represent only TAG field",
         Item::Numbers(_) => "Invalid JSON type: Only a VECTOR field accepts nested arrays",
-        Item::Unreadable => "The JSONPath takes too long on this document",
+        Item::Unreadable => {
+            return SearchError::over_limit("The JSONPath takes too long on this document");
+        }
         Item::Other => "Invalid JSON type: Object type is not supported",
     })
 }

@@ -3,6 +3,7 @@
 use std::slice::Iter;
 
 use super::cursor::{Cursor, Kind as CursorKind, Source};
+use super::merged::MergedReader;
 use super::prepare::PreparedNode;
 use super::score::Idf;
 use crate::definition::Group;
@@ -41,9 +42,9 @@ impl<'i> Builder<'i> {
             Kind::Word(word) => self.term(TermKind::Word, word.as_bytes(), fields),
             Kind::Expanded(expansion) => return self.expanded(expansion, fields, weight),
             Kind::Pattern(_) => {
-                let terms = self.next_terms().iter();
-                let cursors = terms.map(|term| self.term(TermKind::Word, term, fields)).collect();
-                return Cursor::first_match(cursors, weight);
+                let source = TermSource::Text(self.index, TermKind::Word, fields);
+                let pattern = self.prepared.next().expect("every pattern is prepared");
+                return source.union(source.expansions(pattern), weight);
             }
             Kind::Phrase(nodes) => {
                 let cursors = nodes.iter().map(|node| self.cursor(node)).collect();
@@ -127,9 +128,7 @@ impl<'i> Builder<'i> {
     }
 
     fn term(&self, kind: TermKind, term: &'i [u8], fields: u128) -> Cursor<'i> {
-        let Some(postings) = self.index.text.postings(kind, term) else { return Cursor::empty() };
-        term_cursor(postings, fields, Idf::new(self.index.len(), postings.len().into()))
-            .with_term(kind, term)
+        TermSource::Text(self.index, kind, fields).cursor(term)
     }
 
     /// A cursor for values within a range.
@@ -171,28 +170,18 @@ impl<'i> Builder<'i> {
         let is_merged = tags.clone().count() > super::prepare::TAG_CURSORS_MAX;
         let docs = if is_merged { self.next_docs() } else { None };
         let pattern_count = values.len() - tags.clone().count();
-        let found: Vec<_> = (0..pattern_count).map(|_| self.next_terms()).collect();
+        let patterns: Vec<_> = self.prepared.by_ref().take(pattern_count).collect();
         let Some(Columns::Tag(field)) = self.columns(name) else { return Cursor::empty() };
+        let source = TermSource::Tags(self.index, field);
         let mut cursors = Vec::new();
         match docs {
             Some(docs) => cursors.push(Cursor::new(CursorKind::Docs(docs.iter()), docs.len())),
-            None => cursors.extend(tags.map(|tag| self.tag(field, &field.normalize(tag)))),
+            None => {
+                cursors.extend(tags.map(|tag| tag_cursor(self.index, field, &field.normalize(tag))))
+            }
         }
-        for tag in found.into_iter().flatten() {
-            cursors.push(self.tag(field, tag));
-        }
-        Cursor::union(cursors, weight)
-    }
-
-    fn tag(&self, field: &'i TagField, tag: &[u8]) -> Cursor<'i> {
-        let doc_set = field.docs(tag);
-        let idf = Idf::new(self.index.len(), doc_set.len());
-        let kind = match doc_set {
-            DocSet::Empty => return Cursor::empty(),
-            DocSet::One(doc) => CursorKind::SingleDocTag(*doc, idf),
-            DocSet::Many(doc_set) => CursorKind::Tag(doc_set.iter(), idf),
-        };
-        Cursor::new(kind, doc_set.len())
+        cursors.extend(patterns.into_iter().flat_map(|pattern| source.expansions(pattern)));
+        source.union(cursors, weight)
     }
 
     /// The columns of a searchable field.
@@ -202,13 +191,6 @@ impl<'i> Builder<'i> {
         can_search.then(|| &self.index.fields[field].columns)
     }
 
-    fn next_terms(&mut self) -> &'i [std::sync::Arc<[u8]>] {
-        match self.prepared.next() {
-            Some(PreparedNode::Terms(terms)) => terms,
-            _ => panic!("expected a prepared pattern"),
-        }
-    }
-
     fn next_docs(&mut self) -> Option<&'i roaring::RoaringBitmap> {
         match self.prepared.next() {
             Some(PreparedNode::Docs(docs)) => Some(docs),
@@ -216,6 +198,61 @@ impl<'i> Builder<'i> {
             _ => panic!("expected a prepared range"),
         }
     }
+}
+
+/// Where terms are looked up.
+#[derive(Clone, Copy)]
+pub(super) enum TermSource<'i> {
+    /// The text fields in this mask.
+    Text(&'i Index, TermKind, u128),
+    Tags(&'i Index, &'i TagField),
+}
+
+impl<'i> TermSource<'i> {
+    /// The cursor of one term.
+    pub(super) fn cursor(self, term: &'i [u8]) -> Cursor<'i> {
+        match self {
+            TermSource::Text(index, kind, fields) => {
+                let Some(postings) = index.text.postings(kind, term) else {
+                    return Cursor::empty();
+                };
+                let idf = Idf::new(index.len(), postings.len().into());
+                term_cursor(postings, fields, idf).with_term(kind, term)
+            }
+            TermSource::Tags(index, field) => tag_cursor(index, field, term),
+        }
+    }
+
+    /// The union of a pattern's expansions.
+    pub(super) fn union(self, cursors: Vec<Cursor<'i>>, weight: f64) -> Cursor<'i> {
+        match self {
+            TermSource::Text(..) => Cursor::first_match(cursors, weight),
+            TermSource::Tags(..) => Cursor::union(cursors, weight),
+        }
+    }
+
+    /// The cursors of a prepared pattern.
+    fn expansions(self, pattern: &'i PreparedNode) -> Vec<Cursor<'i>> {
+        match pattern {
+            PreparedNode::Terms(terms) => terms.iter().map(|term| self.cursor(term)).collect(),
+            PreparedNode::Merged(merged) => {
+                let reader = Box::new(MergedReader::new(merged, self));
+                vec![Cursor::new(CursorKind::Merged(reader), merged.len() as u64)]
+            }
+            _ => panic!("expected a prepared pattern"),
+        }
+    }
+}
+
+fn tag_cursor<'i>(index: &Index, field: &'i TagField, tag: &[u8]) -> Cursor<'i> {
+    let doc_set = field.docs(tag);
+    let idf = Idf::new(index.len(), doc_set.len());
+    let kind = match doc_set {
+        DocSet::Empty => return Cursor::empty(),
+        DocSet::One(doc) => CursorKind::SingleDocTag(*doc, idf),
+        DocSet::Many(doc_set) => CursorKind::Tag(doc_set.iter(), idf),
+    };
+    Cursor::new(kind, doc_set.len())
 }
 
 fn term_cursor(postings: &Postings, fields: u128, idf: Idf) -> Cursor<'_> {

@@ -3,7 +3,8 @@
 use roaring::RoaringBitmap;
 use roaring::bitmap::Iter;
 
-use super::positions::{Positions, within_slop};
+use super::merged::MergedReader;
+use super::positions::{PatternTerms, Positions, within_slop};
 use super::score::Idf;
 use crate::fields::{Area, GeoField, NumericField, Range};
 use crate::index::LateSynonyms;
@@ -52,6 +53,8 @@ pub(super) enum Kind<'i> {
     Or(Vec<Cursor<'i>>, ChildHeads),
     /// A pattern's expansions. As in Redis, only the first matching expansion is scored.
     First(Vec<Cursor<'i>>, ChildHeads),
+    /// A pattern with too many expansions for a cursor each.
+    Merged(Box<MergedReader<'i>>),
     Not(Box<Cursor<'i>>),
     Optional(Box<Cursor<'i>>),
 }
@@ -173,6 +176,7 @@ impl<'i> Cursor<'i> {
             Kind::Or(cursors, heads) | Kind::First(cursors, heads) => {
                 seek_union(cursors, heads, target, end, budget)
             }
+            Kind::Merged(reader) => reader.seek(target, end, budget),
             Kind::Not(cursor) => seek_not(cursor, target, end, budget),
             Kind::Optional(cursor) => {
                 // Advance the child too: scoring needs to know whether it matches.
@@ -207,7 +211,7 @@ impl<'i> Cursor<'i> {
 
     /// Appends the term positions in the current document. Returns whether the cursor matched terms
     /// or tags.
-    pub(super) fn positions(&self, doc: u32, out: &mut Positions) -> bool {
+    pub(super) fn positions(&self, doc: u32, terms: PatternTerms, out: &mut Positions) -> bool {
         if !self.is_at(doc) {
             return false;
         }
@@ -218,15 +222,18 @@ impl<'i> Cursor<'i> {
             }
             Kind::Tag(..) | Kind::SingleDocTag(..) => true,
             Kind::And(cursors, _) => {
-                cursors.iter().fold(false, |any, child| any | child.positions(doc, out))
+                cursors.iter().fold(false, |any, child| any | child.positions(doc, terms, out))
             }
-            Kind::Or(cursors, heads) => children_at(cursors, heads, doc)
-                .fold(false, |any, child| any | child.positions(doc, out)),
-            Kind::First(cursors, heads) => {
+            Kind::First(cursors, heads) if terms == PatternTerms::First => {
                 let first_match = first_child_at(cursors, heads, doc);
-                first_match.is_some_and(|cursor| cursor.positions(doc, out))
+                first_match.is_some_and(|cursor| cursor.positions(doc, terms, out))
             }
-            Kind::Optional(cursor) => cursor.positions(doc, out),
+            Kind::Or(cursors, heads) | Kind::First(cursors, heads) => {
+                children_at(cursors, heads, doc)
+                    .fold(false, |any, child| any | child.positions(doc, terms, out))
+            }
+            Kind::Merged(reader) => reader.current.positions(doc, terms, out),
+            Kind::Optional(cursor) => cursor.positions(doc, terms, out),
             _ => false,
         }
     }
@@ -256,6 +263,7 @@ impl<'i> Cursor<'i> {
                     .iter()
                     .for_each(|cursor| cursor.terms(doc, out));
             }
+            (Kind::Merged(reader), _) => reader.current.terms(doc, out),
             (Kind::Optional(cursor), _) => cursor.terms(doc, out),
             _ => {}
         }
@@ -266,6 +274,7 @@ impl<'i> Cursor<'i> {
         self.is_at(doc)
             && match &self.kind {
                 Kind::Term(..) | Kind::First(..) => true,
+                Kind::Merged(reader) => reader.current.has_words(doc),
                 Kind::And(cursors, _) | Kind::Or(cursors, _) => {
                     cursors.iter().any(|cursor| cursor.has_words(doc))
                 }
@@ -275,7 +284,7 @@ impl<'i> Cursor<'i> {
 
     /// Whether this is a union or intersection.
     pub(super) fn is_group(&self) -> bool {
-        matches!(self.kind, Kind::And(..) | Kind::Or(..) | Kind::First(..))
+        matches!(self.kind, Kind::And(..) | Kind::Or(..) | Kind::First(..) | Kind::Merged(_))
     }
 }
 

@@ -5,6 +5,7 @@
 
 mod build;
 mod cursor;
+mod merged;
 mod positions;
 mod prepare;
 mod score;

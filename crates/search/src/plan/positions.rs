@@ -8,15 +8,25 @@ use super::cursor::Cursor;
 /// nearly always few.
 pub(super) type Positions = SmallVec<[u32; 8]>;
 
+/// Which of a pattern's terms in a document count for its positions.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum PatternTerms {
+    /// For matching.
+    All,
+    /// For scores, as in Redis.
+    First,
+}
+
 /// The positions of each child that has terms. A group of only tags gets an empty list.
 fn all_positions<'c>(
     cursors: impl Iterator<Item = &'c Cursor<'c>>,
     doc: u32,
+    terms: PatternTerms,
 ) -> SmallVec<[Positions; 4]> {
     let mut all = SmallVec::new();
     for cursor in cursors {
         let mut out = Positions::new();
-        let has_terms = cursor.positions(doc, &mut out);
+        let has_terms = cursor.positions(doc, terms, &mut out);
         if !out.is_empty() || (has_terms && cursor.is_group()) {
             out.sort_unstable();
             all.push(out);
@@ -27,7 +37,7 @@ fn all_positions<'c>(
 
 /// Whether the query terms occur with at most `slop` other words between them.
 pub(super) fn within_slop(cursors: &[Cursor<'_>], doc: u32, slop: u32, in_order: bool) -> bool {
-    let mut positions = all_positions(cursors.iter(), doc);
+    let mut positions = all_positions(cursors.iter(), doc, PatternTerms::All);
     positions.retain(|positions| !positions.is_empty());
     if positions.is_empty() {
         // Tags and numbers have no positions and pass. Terms indexed without positions fail.
@@ -91,7 +101,7 @@ pub(super) fn distance<'c>(cursors: impl Iterator<Item = &'c Cursor<'c>> + Clone
     if matched < 2 {
         return 1.0;
     }
-    let positions = all_positions(cursors, doc);
+    let positions = all_positions(cursors, doc, PatternTerms::First);
     let squares = positions.windows(2).map(|pair| {
         let min_gap = match (&pair[0][..], &pair[1][..]) {
             ([], []) => 0,

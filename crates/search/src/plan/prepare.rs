@@ -5,11 +5,14 @@ use std::sync::Arc;
 
 use roaring::RoaringBitmap;
 
+use super::build::TermSource;
+use super::merged::MergedPostings;
 use crate::expand::{Pattern, Scan};
 use crate::fields::{Circle, NumericField, Range};
 use crate::index::{Columns, Index};
 use crate::query::{Kind, Node, PatternLimits, TagValue, VectorRange};
 use crate::shape::ShapeSearch;
+use crate::text::TermKind;
 use crate::vector::{DocFilter, SearchGoal, VectorField, VectorSearch};
 
 /// Maximum number of documents to materialize for a range. Larger ranges use a column scan.
@@ -17,6 +20,12 @@ const MATERIALIZED_MAX: usize = 50_000;
 
 /// Maximum number of tags with their own cursors. More are merged into one bitmap first.
 pub(super) const TAG_CURSORS_MAX: usize = 32;
+
+/// Maximum number of a pattern's terms with their own cursors. The postings of more are merged first.
+const PATTERN_CURSORS_MAX: usize = 512;
+
+/// Maximum number of terms and merged postings for all patterns of a query, at about 16 bytes each.
+const PATTERN_ENTRIES_MAX: usize = 1 << 24;
 
 /// The relative error of a distance in a reply, which has 12 digits. Added to each radius, so that
 /// a document is within its reported distance.
@@ -27,6 +36,8 @@ const DISPLAY_ERROR: f64 = 6e-12;
 pub(crate) enum PreparedNode {
     /// The terms or tags that match a pattern, sorted.
     Terms(Vec<Arc<[u8]>>),
+    /// The documents of a pattern that matches many terms or tags.
+    Merged(MergedPostings),
     /// Documents and their distances, sorted by ID.
     VectorRange(Vec<(u32, f64)>),
     /// Candidate documents, possibly a superset of the matches.
@@ -42,14 +53,30 @@ pub(crate) struct Preparation {
     results: Vec<PreparedNode>,
     /// Each distance alias and the index of the task that produces it.
     distances: Vec<(Box<[u8]>, usize)>,
-    truncated: bool,
+    limits: Limits,
+}
+
+/// The limits on a query's patterns.
+#[derive(Debug, Clone, Default)]
+struct Limits {
     patterns: PatternLimits,
+    /// The terms and merged postings of the completed patterns.
+    entries: usize,
+    /// A limit has left out matches.
+    is_exceeded: bool,
+}
+
+/// The fields that a pattern applies to.
+#[derive(Debug, Clone)]
+enum Fields {
+    Text(u128),
+    Tag(Box<[u8]>),
 }
 
 #[derive(Debug, Clone)]
 enum Task {
-    Words(Scan),
-    Tags(Box<[u8]>, Scan),
+    Expand(Fields, Scan),
+    Merge(Fields, MergedPostings),
     Within(Box<[u8]>, VectorSearch),
     Numeric(Box<[u8]>, Range),
     Geo(Box<[u8]>, Circle),
@@ -59,7 +86,8 @@ enum Task {
 
 impl Preparation {
     pub(crate) fn new(index: &Index, root: &Node, patterns: PatternLimits) -> Preparation {
-        let mut preparation = Preparation { patterns, ..Preparation::default() };
+        let limits = Limits { patterns, ..Limits::default() };
+        let mut preparation = Preparation { limits, ..Preparation::default() };
         preparation.add(index, root);
         preparation
     }
@@ -67,7 +95,8 @@ impl Preparation {
     fn add(&mut self, index: &Index, node: &Node) {
         match &node.kind {
             Kind::Pattern(pattern) => {
-                self.tasks.push_back(Task::Words(scan(pattern, self.patterns)))
+                let fields = Fields::Text(node.fields.unwrap_or(u128::MAX));
+                self.tasks.push_back(Task::Expand(fields, self.limits.scan(pattern.clone())));
             }
             Kind::Numeric(name, range) => self.tasks.push_back(Task::Numeric(name.clone(), *range)),
             Kind::Geo(name, circle) => self.tasks.push_back(Task::Geo(name.clone(), *circle)),
@@ -104,7 +133,10 @@ impl Preparation {
                         }
                         _ => pattern.clone(),
                     };
-                    self.tasks.push_back(Task::Tags(name.clone(), scan(&pattern, self.patterns)));
+                    self.tasks.push_back(Task::Expand(
+                        Fields::Tag(name.clone()),
+                        self.limits.scan(pattern),
+                    ));
                 }
             }
             Kind::Phrase(nodes) | Kind::And(nodes) | Kind::Or(nodes) => {
@@ -121,10 +153,7 @@ impl Preparation {
             if *budget == 0 {
                 return false;
             }
-            let Some(prepared) = task.run(index, budget) else { return false };
-            if let PreparedNode::Terms(terms) = &prepared {
-                self.truncated |= terms.len() == self.patterns.expansions_max;
-            }
+            let Some(prepared) = task.run(index, &mut self.limits, budget) else { return false };
             self.results.push(prepared);
             self.tasks.pop_front();
         }
@@ -142,42 +171,99 @@ impl Preparation {
         found.map(|(_, index)| *index)
     }
 
-    /// Whether a pattern reached the expansion limit.
+    /// Whether a limit on patterns has left out matches.
     pub(crate) fn is_truncated(&self) -> bool {
-        self.truncated
+        self.limits.is_exceeded
     }
 }
 
-/// Creates the scan for a pattern. Too short an affix matches nothing, since it would expand to too
-/// many terms.
-fn scan(pattern: &Pattern, limits: PatternLimits) -> Scan {
-    let limit = match pattern {
-        Pattern::Prefix(part) | Pattern::Suffix(part) | Pattern::Infix(part)
-            if part.len() < limits.prefix_len_min =>
-        {
-            0
+impl Limits {
+    /// Creates the scan for a pattern. It looks for one term more than is allowed.
+    fn scan(&mut self, pattern: Pattern) -> Scan {
+        let is_too_short = matches!(
+            &pattern,
+            Pattern::Prefix(part) | Pattern::Suffix(part) | Pattern::Infix(part)
+                if part.len() < self.patterns.prefix_len_min
+        );
+        self.is_exceeded |= is_too_short;
+        let limit = if is_too_short { 0 } else { self.patterns.expansions_max.saturating_add(1) };
+        Scan::new(pattern, limit)
+    }
+
+    /// The number of terms and postings that may still be kept.
+    fn room(&self) -> usize {
+        PATTERN_ENTRIES_MAX.saturating_sub(self.entries)
+    }
+
+    /// Counts a pattern's terms, and drops those beyond the limits.
+    fn admit(&mut self, terms: &mut Vec<Arc<[u8]>>) {
+        let max = self.patterns.expansions_max.min(self.room());
+        if terms.len() > max {
+            self.is_exceeded = true;
+            terms.truncate(max);
+            terms.shrink_to_fit();
         }
-        _ => limits.expansions_max,
-    };
-    Scan::new(pattern.clone(), limit)
+        self.entries += terms.len();
+    }
+}
+
+impl Fields {
+    /// `None` for a field that has no tags.
+    fn source<'i>(&self, index: &'i Index) -> Option<TermSource<'i>> {
+        match self {
+            Fields::Text(mask) => Some(TermSource::Text(index, TermKind::Word, *mask)),
+            Fields::Tag(name) => match index.columns(name) {
+                Some(Columns::Tag(field)) => Some(TermSource::Tags(index, field)),
+                _ => None,
+            },
+        }
+    }
+}
+
+/// Advances a scan. Returns whether it is complete.
+fn expand(scan: &mut Scan, source: TermSource<'_>, budget: &mut u32) -> bool {
+    match source {
+        TermSource::Text(index, ..) => {
+            let (words, trigrams) = index.text.words();
+            scan.run(words, trigrams, |_| true, budget)
+        }
+        TermSource::Tags(_, field) => {
+            let (tags, trigrams) = field.tags();
+            scan.run(tags, trigrams, |text| field.is_tag(text), budget)
+        }
+    }
 }
 
 impl Task {
     /// Advances the task. Returns its result once complete.
-    fn run(&mut self, index: &Index, budget: &mut u32) -> Option<PreparedNode> {
+    fn run(
+        &mut self,
+        index: &Index,
+        limits: &mut Limits,
+        budget: &mut u32,
+    ) -> Option<PreparedNode> {
         match self {
-            Task::Words(scan) => {
-                let (words, trigrams) = index.text.words();
-                let is_done = scan.run(words, trigrams, |_| true, budget);
-                is_done.then(|| PreparedNode::Terms(scan.take_matches()))
+            Task::Expand(fields, scan) => {
+                if !fields.source(index).is_none_or(|source| expand(scan, source, budget)) {
+                    return None;
+                }
+                let mut terms = scan.take_matches();
+                limits.admit(&mut terms);
+                if terms.len() <= PATTERN_CURSORS_MAX {
+                    return Some(PreparedNode::Terms(terms));
+                }
+                *self = Task::Merge(fields.clone(), MergedPostings::new(terms));
+                self.run(index, limits, budget)
             }
-            Task::Tags(name, scan) => {
-                let Some(Columns::Tag(field)) = index.columns(name) else {
-                    return Some(PreparedNode::Terms(Vec::new()));
-                };
-                let (tags, trigrams) = field.tags();
-                let is_done = scan.run(tags, trigrams, |text| field.is_tag(text), budget);
-                is_done.then(|| PreparedNode::Terms(scan.take_matches()))
+            Task::Merge(fields, merged) => {
+                if !fields.source(index).is_none_or(|source| merged.run(source, budget)) {
+                    if merged.len() <= limits.room() {
+                        return None;
+                    }
+                    limits.is_exceeded = true;
+                }
+                limits.entries += merged.len();
+                Some(PreparedNode::Merged(std::mem::take(merged)))
             }
             Task::Within(name, search) => {
                 let Some(Columns::Vector(field)) = index.columns(name) else {

@@ -244,6 +244,7 @@ impl Scoring {
                 parts.iter().filter(|part| part.is_at(doc)).collect()
             }
             Kind::First(parts, heads) => Vec::from_iter(first_child_at(parts, heads, doc)),
+            Kind::Merged(reader) => vec![&reader.current],
             _ => Vec::new(),
         };
         let line = match &cursor.kind {
@@ -301,6 +302,7 @@ impl Scoring {
                 let first = first_child_at(cursors, heads, doc);
                 weight * first.map_or(0.0, |cursor| self.node_score(cursor, doc, weights))
             }
+            Kind::Merged(reader) => weight * child_score(&reader.current),
             Kind::Optional(cursor) => self.node_score(cursor, doc, weights),
             Kind::Empty | Kind::Not(_) => 0.0,
             Kind::All if self.scorer == Scorer::Bm25Std => weight * self.wildcard_score(weights),

@@ -68,6 +68,7 @@ impl Cursor<'_> {
             Kind::Not(cursor) | Kind::Optional(cursor) => Some(1 + cursor.node_count()?),
             Kind::And(..)
             | Kind::First(..)
+            | Kind::Merged(_)
             | Kind::VectorRange(_)
             | Kind::Column(Source::Geo(..) | Source::PredatesSynonyms(..), _) => None,
             _ => Some(1),
@@ -169,7 +170,11 @@ impl<'w> Window<'w> {
                 self.cost += unscored.cost;
             }
             Kind::Optional(cursor) => marks = union(self.read(cursor), self.all()),
-            Kind::And(..) | Kind::First(..) | Kind::VectorRange(_) | Kind::Column(..) => {
+            Kind::And(..)
+            | Kind::First(..)
+            | Kind::Merged(_)
+            | Kind::VectorRange(_)
+            | Kind::Column(..) => {
                 unreachable!("this cursor does not support windows")
             }
         }

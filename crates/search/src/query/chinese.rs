@@ -82,9 +82,7 @@ impl Parser<'_> {
     /// Matches a wildcard pattern. In Chinese, its literal parts must occur in order.
     pub(super) fn wildcard(&mut self, pattern: &str) -> Result<Option<Node>, SearchError> {
         if !self.has_han(pattern) {
-            return Ok(Some(Node::new(Kind::Pattern(Pattern::Wildcard(
-                pattern.as_bytes().into(),
-            )))));
+            return Ok(Some(Node::new(Kind::Pattern(Pattern::wildcard(pattern.as_bytes())?))));
         }
         let mut parts = Vec::new();
         for part in pattern.split(['*', '?']).filter(|part| !part.is_empty()) {

@@ -61,16 +61,16 @@ impl Dialect {
 /// Limits on the expansion of patterns such as `re*`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PatternLimits {
-    /// `MAXEXPANSIONS`: maximum number of terms or tags per pattern. Further matches are ignored.
+    /// `MAXEXPANSIONS`: maximum number of terms or tags per pattern. More truncate the result.
     pub expansions_max: usize,
-    /// `MINPREFIX`: a shorter prefix, suffix or infix matches nothing. Wildcard patterns are
+    /// `MINPREFIX`: a shorter prefix, suffix or infix truncates the result. Wildcard patterns are
     /// exempt.
     pub prefix_len_min: usize,
 }
 
 impl Default for PatternLimits {
     fn default() -> PatternLimits {
-        PatternLimits { expansions_max: 200, prefix_len_min: 2 }
+        PatternLimits { expansions_max: 1_000_000, prefix_len_min: 1 }
     }
 }
 

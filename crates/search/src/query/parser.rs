@@ -254,8 +254,7 @@ impl<'q> Parser<'q> {
             }
             Token::Fuzzy(word, distance) => {
                 self.take();
-                let word = self.lower(word)?.into();
-                Some(Node::new(Kind::Pattern(Pattern::Fuzzy(word, distance))))
+                Some(Node::new(Kind::Pattern(Pattern::fuzzy(&self.lower(word)?, distance)?)))
             }
             Token::Wildcard(pattern) => {
                 self.take();

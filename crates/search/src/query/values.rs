@@ -7,7 +7,7 @@ use crate::arguments::parse;
 use crate::definition::{FieldKind, Metric, VectorOptions};
 use crate::error::{SearchError, text};
 use crate::expand::Pattern;
-use crate::fields::{Circle, GeoUnit, Range, TAG_BYTES_MAX};
+use crate::fields::{Circle, GeoUnit, Range};
 use crate::shape::{Relation, Shape, Surface};
 use crate::text::is_separator;
 
@@ -260,7 +260,7 @@ impl<'q> Parser<'q> {
                 return Err(self.error_at(start));
             };
             self.skip_spaces();
-            return Ok(TagValue::Pattern(Pattern::Wildcard(self.value(pattern)?.into())));
+            return Ok(TagValue::Pattern(Pattern::wildcard(self.value(pattern)?)?));
         }
         let star_before = self.lexer.peek_byte(0) == Some(b'*');
         self.lexer.at += usize::from(star_before);
@@ -299,12 +299,7 @@ impl<'q> Parser<'q> {
                 {
                     self.lexer.at += 1;
                     let name = self.lexer.word();
-                    let value = self.param(name)?;
-                    // Tags are truncated anyway. This bounds memory when a long parameter is
-                    // repeated.
-                    if tag.len() < TAG_BYTES_MAX {
-                        tag.extend_from_slice(value);
-                    }
+                    tag.extend_from_slice(self.param(name)?);
                 }
                 b'|' | b'}' => break,
                 b'*' => {

@@ -231,6 +231,7 @@ fn plain_query(
 /// A search that returns up to `count` keys.
 fn search(query: Query, options: RequestOptions, count: usize) -> SearchRequest {
     SearchRequest {
+        is_page_cut: false,
         stops_early: false,
         query: query.into(),
         options: RequestOptions { no_content: true, ..options },

@@ -37,6 +37,8 @@ pub struct SearchRequest {
     pub excerpts: Excerpts,
     /// `WITHOUTCOUNT` on an unranked query: stops after the first matches.
     pub(super) stops_early: bool,
+    /// The page would reach beyond `MAXSEARCHRESULTS`, and ends there.
+    pub(super) is_page_cut: bool,
 }
 
 /// A field of the reply.
@@ -90,11 +92,13 @@ impl SearchRequest {
             parsed.excerpts.add_returned_field(&returned.name);
         }
         let (offset, count) = parsed.limit.unwrap_or((0, 10));
+        let is_page_cut = count > settings.search_rows_max - offset;
         let count = count.min(settings.search_rows_max - offset);
         let with_count = parsed.with_count.unwrap_or(options.dialect != Dialect::Four);
         let is_ranked = parsed.sort_by.is_some() || options.with_scores || query.is_ranked();
         Ok(SearchRequest {
-            stops_early: !with_count && !is_ranked && count > 0,
+            stops_early: !with_count && !is_ranked && count > 0 && !is_page_cut,
+            is_page_cut,
             query: query.into(),
             options,
             returned: parsed.returned,
@@ -103,6 +107,21 @@ impl SearchRequest {
             count,
             excerpts: parsed.excerpts,
         })
+    }
+
+    /// Checks that the page is whole, given the number of matches.
+    ///
+    /// # Errors
+    /// If `MAXSEARCHRESULTS` has cut matches off the page.
+    pub fn check_page(&self, total: u64) -> Result<(), SearchError> {
+        let end = self.offset + self.count;
+        if self.is_page_cut && total > end as u64 {
+            return Err(SearchError::new(format!(
+                "LIMIT exceeds maximum of {end} with its offset. Use FT.AGGREGATE with a cursor, or \
+                 raise 'search-max-search-results'"
+            )));
+        }
+        Ok(())
     }
 
     /// The row columns: the sort key, if any, then the distances.

@@ -6,7 +6,7 @@ use super::Dictionaries;
 use crate::arguments::{Arguments, parse};
 use crate::definition::Definition;
 use crate::error::{SearchError, text};
-use crate::expand::{Pattern, Scan};
+use crate::expand::{FUZZY_CHARS_MAX, Pattern, Scan};
 use crate::index::Index;
 use crate::query::{Dialect, Kind, Node, Query, QueryOptions, TagValue};
 use crate::request::Settings;
@@ -149,13 +149,19 @@ impl SpellCheck {
             QueryOptions { dialect, verbatim: true, keep_stop_words: true, ..Default::default() };
         let query = Query::parse(query, definition, &options)?;
         query.root.iter().for_each(|root| check.add(root));
+        let is_too_long = |word: &str| word.chars().count() > FUZZY_CHARS_MAX;
+        if check.words.len() > WORDS_MAX || check.words.iter().any(|(word, _)| is_too_long(word)) {
+            return Err(SearchError::new(format!(
+                "A spell check is limited to {WORDS_MAX} words of {FUZZY_CHARS_MAX} characters. Split the text"
+            )));
+        }
         Ok(check)
     }
 
     fn add(&mut self, node: &Node) {
         let fields = node.fields.unwrap_or(u128::MAX);
         match &node.kind {
-            Kind::Word(word) if self.words.len() < WORDS_MAX => {
+            Kind::Word(word) => {
                 self.words.push_back((word.clone(), fields));
             }
             // Redis checks tags as if they were words.
@@ -165,7 +171,7 @@ impl SpellCheck {
                     let tag = text(tag);
                     let mut words = Tokenizer::new(&tag);
                     while let Some(word) = words.next()
-                        && self.words.len() < WORDS_MAX
+                        && self.words.len() <= WORDS_MAX
                     {
                         self.words.push_back((word.into(), fields));
                     }

@@ -12,4 +12,4 @@ pub(crate) use index::{SweepCursor, TermKind, TextIndex};
 pub(crate) use phonetic::phonetic_code;
 pub(crate) use postings::{Postings, Reader};
 pub use stop_words::StopWords;
-pub(crate) use tokenizer::{Tokenizer, is_han, is_separator, normalize};
+pub(crate) use tokenizer::{Tokenizer, WORD_BYTES_MAX, is_han, is_separator, normalize};

@@ -2,10 +2,15 @@
 
 use rphonetic::DoubleMetaphone;
 
+use super::WORD_BYTES_MAX;
+
 /// A word's Double Metaphone code, of up to four letters. Accents are ignored.
 ///
 /// Returns `None` unless the word consists of Latin letters, since the rules cover no others.
 pub(crate) fn phonetic_code(word: &str) -> Option<Box<str>> {
+    if word.len() > WORD_BYTES_MAX {
+        return None;
+    }
     let to_ascii = |ch| match ch {
         // Combining accents.
         '\u{300}'..='\u{36f}' => Some(""),

@@ -2,8 +2,8 @@
 
 use crate::definition::Language;
 
-/// Words are truncated to this length, in queries too.
-const WORD_BYTES_MAX: usize = 128;
+/// A longer term is no word of a language, so it has no stem and no phonetic code.
+pub(crate) const WORD_BYTES_MAX: usize = 128;
 
 /// Whether this byte separates words unless escaped.
 ///
@@ -96,7 +96,7 @@ fn word_end(input: &str, is_chinese: bool) -> usize {
     at.min(bytes.len())
 }
 
-/// Lowercases, unescapes and truncates a word.
+/// Lowercases and unescapes a word.
 pub(crate) fn normalize(word: &str, out: &mut String) {
     out.clear();
     let mut escaped = false;
@@ -106,9 +106,6 @@ pub(crate) fn normalize(word: &str, out: &mut String) {
             continue;
         }
         escaped = false;
-        if out.len() + ch.len_utf8() > WORD_BYTES_MAX {
-            break;
-        }
         if ch.is_ascii() {
             out.push(ch.to_ascii_lowercase());
         } else {
@@ -160,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn long_words_are_truncated() {
-        assert_eq!(words(&"ä".repeat(1000))[0].len(), WORD_BYTES_MAX);
+    fn long_words_stay_whole() {
+        assert_eq!(words(&"ä".repeat(1000))[0].len(), 2000);
     }
 }
