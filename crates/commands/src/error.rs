@@ -85,6 +85,12 @@ impl CmdError {
     }
 }
 
+impl From<slotward_types::GlobTooComplex> for CmdError {
+    fn from(error: slotward_types::GlobTooComplex) -> Self {
+        CmdError::Other(format!("ERR {error}").into())
+    }
+}
+
 impl From<WrongType> for CmdError {
     fn from(_: WrongType) -> Self {
         CmdError::WrongType

@@ -259,6 +259,7 @@ pub fn command_list(
                 .any(|name| filter[2].eq_ignore_ascii_case(name.as_bytes()))
         }),
         3 if is(0, "FILTERBY") && is(1, "PATTERN") => {
+            slotward_types::check_glob(&filter[2])?;
             Box::new(|id| glob_match_nocase(&filter[2], registry.full_name(id).as_bytes()))
         }
         _ => return Err(CmdError::Syntax),

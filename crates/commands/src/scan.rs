@@ -106,6 +106,7 @@ impl<'a> ScanOptions<'a> {
                 options.count =
                     usize::try_from(count).ok().filter(|n| *n > 0).ok_or(CmdError::Syntax)?;
             } else if call.is_keyword(index, "MATCH") {
+                slotward_types::check_glob(call.arg(index + 1))?;
                 options.pattern = Some(call.arg(index + 1)).filter(|pattern| *pattern != b"*");
             } else {
                 return Err(CmdError::Syntax);

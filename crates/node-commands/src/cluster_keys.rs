@@ -85,6 +85,7 @@ pub(super) async fn randomkey(call: &mut NodeCall<'_>) -> CommandResult {
 /// `KEYS` over all shards.
 pub(super) async fn keys(call: &mut NodeCall<'_>) -> CommandResult {
     let argv = call.argv;
+    slotward_types::check_glob(&argv[1])?;
     let count = i64::MAX.to_string();
     let request = [&b"SCAN"[..], b"0", b"MATCH", &argv[1], b"COUNT", count.as_bytes()];
     let keys = keys_of(query(call, request, SlotRanges::full()).await?);

@@ -150,6 +150,7 @@ pub(super) fn next_visible_slot(node: &Node, db: DbIndex, from: Slot) -> Option<
 fn keys<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
     Box::pin(async move {
         let pattern = call.argv.get(1).unwrap_or_default();
+        slotward_types::check_glob(pattern)?;
         let db = call.conn.db;
         let array_header = call.reply.deferred_array();
         let mut count = 0;

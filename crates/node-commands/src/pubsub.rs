@@ -272,6 +272,9 @@ fn confirm(call: &mut NodeCall<'_>, kind: &[u8], scope: Scope, name: Option<&[u8
 
 fn add_subscriptions(call: &mut NodeCall<'_>, scope: Scope) -> CommandResult {
     let argv = call.argv;
+    if scope == Scope::Pattern {
+        argv.from(1).iter().try_for_each(slotward_types::check_glob)?;
+    }
     for name in argv.from(1).iter() {
         call.conn.subscribe(call.worker, scope, name);
         confirm(call, scope.subscribe_kind(), scope, Some(name));
@@ -419,6 +422,7 @@ fn list(call: &mut NodeCall<'_>, scope: Scope) -> CommandResult {
         return Err(usage_error(call));
     }
     let pattern = call.argv.get(2);
+    pattern.map_or(Ok(()), slotward_types::check_glob)?;
     let mut names = Vec::new();
     call.node.pubsub.for_each_name(scope, |name, _| {
         if pattern.is_none_or(|pattern| glob_match(pattern, name)) {

@@ -103,6 +103,7 @@ impl ScanOptions {
                 return Err(CmdError::Syntax);
             }
             if is_word(at, "MATCH") {
+                slotward_types::check_glob(&argv[at + 1])?;
                 scan.pattern = Some(argv[at + 1].to_vec());
             } else if is_word(at, "COUNT") {
                 let count = int(at + 1)?;

@@ -491,11 +491,13 @@ fn function_list(call: &mut NodeCall<'_>) -> CommandResult {
         }
         index += 1;
     }
+    pattern.map_or(Ok(()), slotward_types::check_glob)?;
+    let pattern = pattern.map(<[u8]>::to_ascii_lowercase);
     let functions = call.node.scripts.functions.load_full();
     let matches_pattern = |library: &&Arc<Library>| {
-        pattern.is_none_or(|pattern| {
-            glob_match(&pattern.to_ascii_lowercase(), library.name.to_ascii_lowercase().as_bytes())
-        })
+        pattern
+            .as_ref()
+            .is_none_or(|pattern| glob_match(pattern, library.name.to_ascii_lowercase().as_bytes()))
     };
     let libraries: Vec<_> = functions
         .libraries

@@ -1,51 +1,128 @@
 //! The glob patterns of `KEYS`, `SCAN MATCH`, `PSUBSCRIBE` and `CONFIG GET`.
 //!
 //! `*` matches any bytes, `?` one byte, `[a-c]` and `[^a-c]` one byte in (or not in) a class, and a
-//! backslash escapes the next byte. Every token but `*` consumes exactly one byte, so backtracking
-//! to the *last* star suffices: the cost is O(pattern × text), never exponential.
+//! backslash escapes the next byte. Every token but `*` consumes exactly one byte, so each *part*
+//! between two stars can take its leftmost match, and nothing is tried twice.
 
-/// A match fails after this many steps, so that a long pattern and a long key cannot stall a
-/// worker.
-const STEPS_MAX: u64 = 1 << 24;
+use memchr::memmem;
+
+/// The longest stretch of a pattern that may be read again for each byte of a text.
+const STRETCH_BYTES_MAX: usize = 1024;
+
+/// A pattern that could take too long to match.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "The pattern is too complex: a class, a run of stars, and a part between stars that has '?', '[' \
+     or a backslash are each limited to {STRETCH_BYTES_MAX} bytes. Use a shorter pattern"
+)]
+pub struct GlobTooComplex;
+
+/// Checks a client's pattern. The time to match one that passes grows only with the text.
+///
+/// # Errors
+/// If the pattern exceeds a limit.
+pub fn check_glob(pattern: &[u8]) -> Result<(), GlobTooComplex> {
+    let mut rest = pattern;
+    while !rest.is_empty() {
+        let stars = star_count(rest);
+        let part = Part::first_of(&rest[stars..], usize::MAX);
+        rest = &rest[stars + part.bytes.len()..];
+        let is_searched = stars > 0 && !rest.is_empty() && !part.is_literal();
+        let stretch = if is_searched { part.bytes.len() } else { part.longest_token };
+        if stars.max(stretch) > STRETCH_BYTES_MAX {
+            return Err(GlobTooComplex);
+        }
+    }
+    Ok(())
+}
 
 /// Whether `text` matches `pattern`.
 pub fn glob_match(pattern: &[u8], text: &[u8]) -> bool {
-    matches(pattern, text, |byte| byte)
+    matches(pattern, text, |byte| byte, |literal, from| memmem::find(&text[from..], literal))
 }
 
 /// Like [`glob_match`], but ASCII letters match case-insensitively.
 pub fn glob_match_nocase(pattern: &[u8], text: &[u8]) -> bool {
-    matches(pattern, text, |byte| byte.to_ascii_lowercase())
+    let lower = text.to_ascii_lowercase();
+    let find = |literal: &[u8], from| memmem::find(&lower[from..], &literal.to_ascii_lowercase());
+    matches(pattern, text, |byte| byte.to_ascii_lowercase(), find)
 }
 
-fn matches(pattern: &[u8], text: &[u8], fold: impl Fn(u8) -> u8 + Copy) -> bool {
-    let mut p = 0;
-    let mut t = 0;
-    // Backtracking point: the pattern position after the last star, and the end of the text it has
-    // consumed.
-    let mut star: Option<(usize, usize)> = None;
-    for _ in 0..STEPS_MAX {
-        if p < pattern.len() && pattern[p] == b'*' {
-            p += 1;
-            star = Some((p, t));
-            continue;
-        }
-        if t == text.len() {
-            return p == pattern.len();
-        }
-        if p < pattern.len()
-            && let Some(token_len) = match_token(&pattern[p..], text[t], fold)
-        {
-            p += token_len;
-            t += 1;
-            continue;
-        }
-        let Some((after_star, from)) = star else { return false };
-        star = Some((after_star, from + 1));
-        p = after_star;
-        t = from + 1;
+/// `find` returns the distance from an offset in the text to the next occurrence of a literal.
+fn matches(
+    mut pattern: &[u8],
+    text: &[u8],
+    fold: impl Fn(u8) -> u8 + Copy,
+    find: impl Fn(&[u8], usize) -> Option<usize>,
+) -> bool {
+    let mut at = 0;
+    // Most texts differ in their first bytes, so the first part is not measured.
+    while pattern.first().is_some_and(|byte| *byte != b'*') {
+        let token_len = text.get(at).and_then(|byte| match_token(pattern, *byte, fold));
+        let Some(token_len) = token_len else { return false };
+        pattern = &pattern[token_len..];
+        at += 1;
     }
-    false
+    while !pattern.is_empty() {
+        pattern = &pattern[star_count(pattern)..];
+        let part = Part::first_of(pattern, text.len() - at + 1);
+        let Some(slack) = (text.len() - at).checked_sub(part.tokens) else { return false };
+        pattern = &pattern[part.bytes.len()..];
+        let matches_at = |skipped: &usize| part.starts(&text[at + skipped..], fold);
+        let skipped = if pattern.is_empty() {
+            Some(slack).filter(matches_at)
+        } else if part.is_literal() {
+            find(part.bytes, at)
+        } else {
+            (0..=slack).find(matches_at)
+        };
+        let Some(skipped) = skipped else { return false };
+        at += skipped + part.tokens;
+    }
+    at == text.len()
+}
+
+fn star_count(pattern: &[u8]) -> usize {
+    pattern.iter().take_while(|byte| **byte == b'*').count()
+}
+
+/// A run of tokens without a star.
+struct Part<'p> {
+    bytes: &'p [u8],
+    tokens: usize,
+    /// In bytes.
+    longest_token: usize,
+}
+
+impl<'p> Part<'p> {
+    /// Reads up to the first star, or `tokens_max` tokens.
+    fn first_of(pattern: &'p [u8], tokens_max: usize) -> Part<'p> {
+        let mut len = 0;
+        let mut tokens = 0;
+        let mut longest_token = 0;
+        while tokens < tokens_max {
+            let token_len = match &pattern[len..] {
+                [] | [b'*', ..] => break,
+                [b'[', class @ ..] => 1 + class_contains(class, 0, |byte| byte).1,
+                [b'\\', _, ..] => 2,
+                _ => 1,
+            };
+            len += token_len;
+            tokens += 1;
+            longest_token = longest_token.max(token_len);
+        }
+        Part { bytes: &pattern[..len], tokens, longest_token }
+    }
+
+    fn is_literal(&self) -> bool {
+        memchr::memchr3(b'?', b'[', b'\\', self.bytes).is_none()
+    }
+
+    /// Whether the part matches the start of a text, which has a byte for each token.
+    fn starts(&self, text: &[u8], fold: impl Fn(u8) -> u8 + Copy) -> bool {
+        let next = |at: usize, byte: &u8| Some(at + match_token(&self.bytes[at..], *byte, fold)?);
+        text[..self.tokens].iter().try_fold(0, next).is_some()
+    }
 }
 
 /// Matches one byte against the first token of `pattern`, which must exist and not be a star.
@@ -141,7 +218,29 @@ mod tests {
         assert!(!glob_match(&pattern, &text));
     }
 
+    /// Tries every length for every star.
+    fn matches_slowly(pattern: &[u8], text: &[u8]) -> bool {
+        match (pattern, text) {
+            ([], _) => text.is_empty(),
+            ([b'*', rest @ ..], _) => (0..=text.len()).any(|at| matches_slowly(rest, &text[at..])),
+            (_, []) => false,
+            (_, [byte, rest @ ..]) => match_token(pattern, *byte, |byte| byte)
+                .is_some_and(|len| matches_slowly(&pattern[len..], rest)),
+        }
+    }
+
     proptest! {
+        #[test]
+        fn agrees_with_backtracking(
+            pattern in r"([ab*]|[ab*]|[ab*?]|\[[ab^*-]{0,3}\]?|\\){0,7}",
+            texts in prop::collection::vec(r"[ab]{0,6}|[ab*\\]{0,4}", 50),
+        ) {
+            for text in texts {
+                let want = matches_slowly(pattern.as_bytes(), text.as_bytes());
+                prop_assert_eq!(glob_match(pattern.as_bytes(), text.as_bytes()), want);
+            }
+        }
+
         #[test]
         fn arbitrary_input_never_panics(pattern: Vec<u8>, text: Vec<u8>) {
             let _ = glob_match(&pattern, &text);

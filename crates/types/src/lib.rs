@@ -23,7 +23,7 @@ mod time;
 
 pub use backoff::Backoff;
 pub use defrag::{Defrag, Relocate};
-pub use glob::{glob_match, glob_match_nocase};
+pub use glob::{GlobTooComplex, check_glob, glob_match, glob_match_nocase};
 pub use id::{Epoch, Incarnation, InvalidHexId, NodeId, ReplId, ReplOffset};
 pub use levenshtein::Levenshtein;
 pub use module_io::{InvalidParts, Pieces, ReadParts, WriteParts, join_pieces};

@@ -86,6 +86,7 @@ impl<'a> Query<'a> {
             } else if call.is_keyword(at, "MATCH") {
                 query.predicates.push(RawPredicate::Substring(value()?));
             } else if call.is_keyword(at, "GLOB") {
+                slotward_types::check_glob(value()?)?;
                 query.predicates.push(RawPredicate::Glob(value()?));
             } else if call.is_keyword(at, "RE") {
                 query.predicates.push(RawPredicate::Regex(value()?));

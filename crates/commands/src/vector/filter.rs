@@ -10,6 +10,10 @@ use super::json;
 
 /// Maximum expression length.
 const TEXT_BYTES_MAX: usize = 64 << 10;
+/// An instruction takes about as long as reading this many bytes of attributes.
+const INSTRUCTION_WORK: usize = 8;
+/// This many bytes of an expression's literals take about as long as one byte of attributes.
+const LITERAL_BYTES_PER_WORK: usize = 4;
 
 /// An expression or attribute value. Booleans are 1 and 0.
 #[derive(Debug, Clone, PartialEq)]
@@ -75,6 +79,10 @@ enum Instruction {
 #[derive(Debug, Clone)]
 pub(super) struct Filter {
     steps: Vec<Instruction>,
+    /// The work for an element, apart from reading its attributes.
+    base_work: usize,
+    /// The number of field references, each of which may read all attributes.
+    field_count: usize,
 }
 
 /// A syntax error in an expression.
@@ -91,6 +99,11 @@ impl Filter {
             return Err(SyntaxError { near: text });
         }
         Parser { text, at: 0, steps: Vec::new(), pending: Vec::new() }.parse()
+    }
+
+    /// An upper bound on the work of [`Filter::accepts`], in bytes read.
+    pub(super) fn work(&self, attributes: &[u8]) -> usize {
+        self.base_work + self.field_count * attributes.len()
     }
 
     /// Whether an element with these attributes matches.
@@ -201,7 +214,12 @@ impl Value<'_> {
 
     fn is_in(&self, other: &Value<'_>) -> bool {
         if let Some(items) = other.items() {
-            return items.iter().any(|item| self.equals(item));
+            // A long text must not be parsed again for each number.
+            let number = self.number();
+            return items.iter().any(|item| match (self, item) {
+                (Value::Text(_), Value::Number(other)) => number == *other,
+                _ => self.equals(item),
+            });
         }
         match (self, other) {
             (Value::Text(needle), Value::Text(haystack)) => {
@@ -244,7 +262,10 @@ impl<'t> Parser<'t> {
             let StackEntry::Op(op, _) = pending else { return Err(unbalanced) };
             self.steps.push(Instruction::Op(op));
         }
-        Ok(Filter { steps: self.steps })
+        let steps = self.steps;
+        let base_work = steps.len() * INSTRUCTION_WORK + self.text.len() / LITERAL_BYTES_PER_WORK;
+        let field_count = steps.iter().filter(|step| matches!(step, Instruction::Field(_))).count();
+        Ok(Filter { steps, base_work, field_count })
     }
 
     /// Skips whitespace and returns the remaining input.

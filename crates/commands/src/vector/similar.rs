@@ -1,5 +1,7 @@
 //! `VSIM`.
 
+use std::cell::Cell;
+
 use slotward_keyspace::{VectorQuery, VectorSearch, VectorSet};
 use slotward_resp::{Args, Protocol};
 
@@ -13,6 +15,17 @@ const COUNT_DEFAULT: u64 = 10;
 const EF_DEFAULT: u64 = 100;
 /// Default number of candidates visited per requested result when filtering.
 const FILTER_CANDIDATES_PER_RESULT: usize = 100;
+/// The largest set that is scanned unasked when those candidates have too few matches.
+const SCANNED_ELEMENTS_MAX: usize = 1_000_000;
+/// The [work](Filter::work) that a filter may do in any search, and in addition for each element that
+/// it tests and each byte of that element's attributes.
+const FILTER_WORK_BASE: usize = 1 << 27;
+const FILTER_WORK_PER_ELEMENT: usize = 1024;
+const FILTER_WORK_PER_BYTE: usize = 16;
+const FILTER_TOO_SLOW: &str =
+    "ERR The FILTER expression takes too long. Use a shorter expression or smaller attributes";
+const TOO_FEW_CANDIDATES: &str = "ERR Too few of the nearest elements match the FILTER. Add TRUTH to \
+    test all elements, or FILTER-EF to accept fewer results";
 /// Maximum bytes of an invalid expression quoted in an error.
 const ERROR_CONTEXT_BYTES_MAX: usize = 128;
 
@@ -75,7 +88,7 @@ impl Options {
         Ok(options)
     }
 
-    fn search(&self, set: &VectorSet, query: &VectorQuery) -> Vec<(u32, f64)> {
+    fn search(&self, set: &VectorSet, query: &VectorQuery) -> Result<Vec<(u32, f64)>, CmdError> {
         let candidates = match &self.filter {
             None => usize::MAX,
             Some(_) => {
@@ -87,14 +100,39 @@ impl Options {
             true => VectorSearch::Exact,
             false => VectorSearch::Graph { ef: self.ef, candidates },
         };
-        let found = set.search(query, self.count, search, |element| match &self.filter {
-            None => true,
-            Some(filter) => set.attributes(element).is_some_and(|text| filter.accepts(text)),
-        });
+        let mut found = self.find(set, query, search)?;
+        // Only the client's own `FILTER-EF` may leave out matches.
+        let is_default_effort =
+            self.filter.is_some() && self.filter_ef.is_none() && !self.exhaustive;
+        if is_default_effort && found.len() < self.count && set.len() > candidates {
+            if set.len() > SCANNED_ELEMENTS_MAX {
+                return Err(CmdError::text(TOO_FEW_CANDIDATES));
+            }
+            found = self.find(set, query, VectorSearch::Exact)?;
+        }
         // Compare as `f32`, like the distances, so that the bound is inclusive.
         let max_distance = self.epsilon.map_or(f32::INFINITY, |epsilon| (2.0 * epsilon) as f32);
         let near = found.into_iter().take_while(|(_, distance)| *distance <= max_distance);
-        near.map(|(element, distance)| (element, similarity(distance))).collect()
+        Ok(near.map(|(element, distance)| (element, similarity(distance))).collect())
+    }
+
+    /// The nearest elements that pass the filter, with their distances.
+    fn find(
+        &self,
+        set: &VectorSet,
+        query: &VectorQuery,
+        search: VectorSearch,
+    ) -> Result<Vec<(u32, f32)>, CmdError> {
+        let work_left = Cell::new(Some(FILTER_WORK_BASE));
+        let found = set.search(query, self.count, search, |element| {
+            let Some(filter) = &self.filter else { return true };
+            let Some(text) = set.attributes(element) else { return false };
+            let allowance = FILTER_WORK_PER_ELEMENT + FILTER_WORK_PER_BYTE * text.len();
+            let spend = |left: usize| (left + allowance).checked_sub(filter.work(text));
+            work_left.set(work_left.get().and_then(spend));
+            work_left.get().is_some() && filter.accepts(text)
+        });
+        work_left.get().map(|_| found).ok_or(CmdError::text(FILTER_TOO_SLOW))
     }
 }
 
@@ -136,7 +174,7 @@ pub(super) fn vsim(call: &mut Call<'_>) -> Result<(), CmdError> {
     };
     let (query, end) = query(argv, set)?;
     let options = Options::parse(argv, end)?;
-    let found = options.search(set, &query);
+    let found = options.search(set, &query)?;
     let Options { scores, attributes, .. } = options;
     let reply = &mut *call.reply;
     let is_map = reply.protocol() == Protocol::Resp3 && (scores || attributes);

@@ -2,7 +2,7 @@
 
 use std::ffi::c_int;
 
-use super::stack::{Buffer, Entry, InlineStorage, Kind, Stack, YieldBudget, function};
+use super::stack::{Buffer, Entry, InlineStorage, Kind, Stack, ValueBudget, YieldBudget, function};
 
 pub(super) const FUNCTIONS: &[Entry] = &[
     (c"pack", function(pack)),
@@ -24,7 +24,7 @@ fn pack(stack: Stack<'_>) -> c_int {
     }
     let mut storage = InlineStorage::<u8, 512>::new();
     let bytes = Buffer::new(stack, &mut storage);
-    let mut writer = Writer { stack, bytes, budget: YieldBudget::default() };
+    let mut writer = Writer { stack, bytes, budget: ValueBudget::new(stack) };
     for argument in 1..=count {
         stack.push_copy(argument);
         writer.value(0);
@@ -36,14 +36,14 @@ fn pack(stack: Stack<'_>) -> c_int {
 struct Writer<'a> {
     stack: Stack<'a>,
     bytes: Buffer<'a, u8>,
-    budget: YieldBudget,
+    budget: ValueBudget,
 }
 
 impl Writer<'_> {
     /// Packs and pops the top value.
     fn value(&mut self, depth: u32) {
         let stack = self.stack;
-        self.budget.spend(stack, 1);
+        self.budget.spend(stack);
         match stack.kind(-1) {
             Kind::String => self.string(stack.bytes(-1)),
             Kind::Boolean => self.bytes.push(if stack.is_truthy(-1) { 0xc3 } else { 0xc2 }),

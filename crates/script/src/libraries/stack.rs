@@ -448,6 +448,39 @@ impl YieldBudget {
     }
 }
 
+/// Limits the values that an encoder visits. Tables that are shared at each level would otherwise take
+/// exponential time.
+pub(super) struct ValueBudget {
+    yields: YieldBudget,
+    values_left: usize,
+}
+
+impl ValueBudget {
+    /// The values that any call may visit.
+    const BASE: usize = 1 << 22;
+    /// A value in a table takes at least 16 bytes, so data without shared tables is never refused.
+    const PER_KIB: usize = 1024 / 16;
+
+    pub(super) fn new(stack: Stack<'_>) -> ValueBudget {
+        // SAFETY: `LUA_GCCOUNT` only reads the size of the heap.
+        let heap_kib = unsafe { ffi::lua_gc(stack.raw(), ffi::LUA_GCCOUNT, 0) };
+        let values_left = Self::BASE + heap_kib as usize * Self::PER_KIB;
+        ValueBudget { yields: YieldBudget::default(), values_left }
+    }
+
+    /// Counts one value.
+    #[inline]
+    pub(super) fn spend(&mut self, stack: Stack<'_>) {
+        if self.values_left == 0 {
+            stack.raise(format_args!(
+                "Cannot serialise, too many values. Refer to each table fewer times, or encode in parts"
+            ));
+        }
+        self.values_left -= 1;
+        self.yields.spend(stack, 1);
+    }
+}
+
 /// A handle to a value pushed by [`Stack::push_userdata`], for use outside library functions.
 pub(super) struct UserdataHandle<T> {
     pointer: NonNull<T>,

@@ -4,7 +4,7 @@ use std::ffi::c_int;
 
 use super::{IS_LIST, InvalidNumbers, PRECISION, SETTINGS, Settings};
 use crate::libraries::stack::{
-    Buffer, InlineStorage, Kind, NUMBER_BYTES_MAX, Stack, YieldBudget, format_number,
+    Buffer, InlineStorage, Kind, NUMBER_BYTES_MAX, Stack, ValueBudget, format_number,
 };
 
 pub(super) fn encode(stack: Stack<'_>) -> c_int {
@@ -19,7 +19,7 @@ pub(super) fn encode(stack: Stack<'_>) -> c_int {
         settings,
         text: Buffer::new(stack, &mut text),
         levels: Buffer::new(stack, &mut levels),
-        budget: YieldBudget::default(),
+        budget: ValueBudget::new(stack),
     };
     stack.push_copy(1);
     writer.value();
@@ -40,7 +40,7 @@ struct Writer<'a> {
     text: Buffer<'a, u8>,
     /// The open tables. An explicit stack avoids recursion to a script-controlled depth.
     levels: Buffer<'a, Level>,
-    budget: YieldBudget,
+    budget: ValueBudget,
 }
 
 impl Writer<'_> {
@@ -95,7 +95,7 @@ impl Writer<'_> {
     /// Pushes the next value after writing its separator and key. Returns false when done.
     fn advance(&mut self, mut is_new_table: bool) -> bool {
         let stack = self.stack;
-        self.budget.spend(stack, 1);
+        self.budget.spend(stack);
         while let Some(level) = self.levels.last_mut() {
             if !is_new_table {
                 stack.pop(1);
