@@ -472,8 +472,8 @@ settings! {
     /// Query timeout in milliseconds; 0 disables it.
     search_timeout: u64 = "search-timeout", "500" => row(Int(0, MAX));
     /// Whether a query that times out returns partial results or fails.
-    search_on_timeout: &'static str = "search-on-timeout", "return" => row(Choice(&["return", "fail"]));
-    /// Whether queries may return partial results during an index build or after the default timeout.
+    search_on_timeout: &'static str = "search-on-timeout", "fail" => row(Choice(&["return", "fail"]));
+    /// Whether queries may return partial results during an index build, or at a limit on patterns or memory.
     search_partial_results: bool = "search-partial-results", "no" => row(Bool);
     /// Milliseconds that a query waits for an index build before it fails.
     search_indexing_timeout: u64 = "search-indexing-timeout", "10000" => row(Int(0, MAX));
@@ -490,10 +490,10 @@ settings! {
     search_max_search_results: usize = "search-max-search-results", "1000000" => row(Int(0, MAX));
     /// Maximum number of rows that `FT.AGGREGATE` returns; 2147483648 or more is unlimited.
     search_max_aggregate_results: usize = "search-max-aggregate-results", "2147483648" => row(Int(0, MAX));
-    /// Maximum number of terms or tags that a pattern such as `re*` expands to.
-    search_max_prefix_expansions: usize = "search-max-prefix-expansions", "200" => row(Int(1, MAX));
-    /// Minimum length of a prefix pattern, in bytes.
-    search_min_prefix: usize = "search-min-prefix", "2" => row(Int(1, MAX));
+    /// Maximum number of terms or tags that a pattern such as `re*` may match. A query that exceeds it fails.
+    search_max_prefix_expansions: usize = "search-max-prefix-expansions", "1000000" => row(Int(1, MAX));
+    /// Minimum length of a prefix, suffix or infix, in bytes. A query with a shorter one fails.
+    search_min_prefix: usize = "search-min-prefix", "1" => row(Int(1, MAX));
 
     // Observability.
     /// Slow log threshold in microseconds; a negative value disables the log.

@@ -90,6 +90,7 @@ pub(super) fn is_secret(name: &[u8]) -> bool {
 
 fn get(call: &mut NodeCall<'_>) -> CommandResult {
     let patterns: Vec<&[u8]> = call.argv.from(2).iter().collect();
+    patterns.iter().copied().try_for_each(slotward_types::check_glob)?;
     let found = call.node.config.current.lock().get(&patterns);
     let of_modules = module::settings::get(&patterns);
     call.reply.map(found.len() + of_modules.len());
