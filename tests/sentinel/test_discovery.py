@@ -306,10 +306,13 @@ def test_a_wiped_master_rejoins_and_saves_the_keys_it_got_meanwhile(found, start
     eventually(lambda: settled(three, nodes), "both nodes in the shard")
     master.kill()
     eventually(lambda: replica.call("SET", "more", "data"), "the replica to serve")
+    # Nobody is left to recall it.
     three.kill()
+    replica.signal(signal.SIGSTOP)
     shutil.rmtree(master.folder)
     master.folder.mkdir()
     master.start().call("SET", "stray", "write")
+    replica.signal(signal.SIGCONT)
     if files:
         master.call("SAVE")
         master.stop()

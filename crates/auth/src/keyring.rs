@@ -236,6 +236,11 @@ impl Keyring {
         state.available_keys()
     }
 
+    /// Waits until the keys of all passwords are derived.
+    pub async fn derive(&self) {
+        self.keys().await;
+    }
+
     /// Like `keys`, but omits those that are still being derived.
     pub(crate) fn available_keys(&self) -> Vec<Key> {
         self.snapshot().available_keys()

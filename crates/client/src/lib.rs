@@ -8,6 +8,7 @@
 pub mod blocking;
 pub mod cluster;
 mod login;
+pub mod recall;
 mod security;
 
 use std::io;

@@ -28,6 +28,7 @@ mod observe;
 mod persistence;
 mod proxy;
 mod pubsub;
+mod recall;
 mod recovery;
 mod replication;
 mod scan;

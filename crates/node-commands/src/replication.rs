@@ -243,17 +243,22 @@ fn psync<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
             tracing::info!("the master hands its role over");
             become_master(&node).await;
         }
-        start_replica_link(call, SyncRequest { resume, psync: true });
-        Ok(())
+        start_replica_link(call, SyncRequest { resume, psync: true })
     })
 }
 
 fn sync(call: &mut NodeCall<'_>) -> CommandResult {
-    start_replica_link(call, SyncRequest { resume: None, psync: false });
-    Ok(())
+    start_replica_link(call, SyncRequest { resume: None, psync: false })
 }
 
-fn start_replica_link(call: &mut NodeCall<'_>, request: SyncRequest) {
+fn start_replica_link(call: &mut NodeCall<'_>, request: SyncRequest) -> CommandResult {
+    // A node that has lost its directory would empty a replica that is no member.
+    let node = call.node;
+    let has_no_role =
+        call.role.is_managed() && !call.role.is_master() && !node.replication.is_following();
+    if has_no_role && node.keyspace.total_keys() == 0 {
+        return Err(CmdError::text("NOMASTERLINK This node is empty, and waits for its sentinels"));
+    }
     if let Some(peer) = call.conn.replconf.as_ref().filter(|peer| peer.is_unencrypted)
         && slotward_encryption::key_store().is_enabled()
     {
@@ -266,4 +271,5 @@ fn start_replica_link(call: &mut NodeCall<'_>, request: SyncRequest) {
     call.conn.takeover = Some(Box::new(move |detached: Rc<DetachedConnection>| {
         Box::pin(session::serve(detached, request))
     }));
+    Ok(())
 }

@@ -82,6 +82,8 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
             ),
             Handler::Async(attend),
         ),
+        super::recall::RECALL,
+        super::recall::SIGNED_RECALL,
         NodeCommand::new(
             subcommand("group", 2, "Returns this node's sentinel group and monitored name.", &[]),
             Handler::Async(group),

@@ -87,6 +87,7 @@ pub fn run(
     node.features.iter().try_for_each(|feature| feature.start(&node))?;
     replication::start(&node);
     control::start(&node)?;
+    slotward_node::cluster::recall::start(&node);
     node.persistence.loading.end();
     start_tasks(&node, &settings, secrets);
     crate::watchdog::start(&node, &threads)?;

@@ -1,5 +1,5 @@
-//! Pauses commands until a deadline or a release: `CLIENT PAUSE`, and the internal holds during a
-//! master change and a shutdown.
+//! Pauses commands until a deadline or a release: `CLIENT PAUSE`, and the internal holds at startup,
+//! during a master change and in a shutdown.
 
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 
@@ -34,6 +34,8 @@ const SWITCHING_BIT: u8 = 1 << 4;
 /// Bit position of the shutdown's [`Paused`].
 const SHUTDOWN_SHIFT: u32 = 5;
 const SHUTDOWN_MASK: u8 = CLIENT_PAUSE_MASK << SHUTDOWN_SHIFT;
+/// Set while an empty server waits to hear whether it belongs to a group.
+const STARTUP_BIT: u8 = 1 << 7;
 
 /// The pause of a node.
 #[derive(Debug, Default)]
@@ -67,6 +69,7 @@ impl Pause {
     pub fn data_mode(&self) -> Paused {
         match self.state.load(Ordering::Relaxed) {
             0 => Paused::Nothing,
+            state if state & STARTUP_BIT != 0 => Paused::Everything,
             state => {
                 let switching =
                     if state & SWITCHING_BIT == 0 { Paused::Nothing } else { Paused::Writes };
@@ -168,6 +171,23 @@ impl Pause {
         self.changed.notify_waiters();
     }
 
+    /// Holds all commands except those that a busy server allows. Call before clients are served.
+    pub fn begin_startup_wait(&self) {
+        self.state.fetch_or(STARTUP_BIT, Ordering::AcqRel);
+    }
+
+    /// Undoes [`Pause::begin_startup_wait`].
+    pub fn end_startup_wait(&self) {
+        self.state.fetch_and(!STARTUP_BIT, Ordering::AcqRel);
+        self.changed.notify_waiters();
+    }
+
+    /// Whether the wait at startup is in effect.
+    #[inline]
+    pub fn is_in_startup_wait(&self) -> bool {
+        self.state.load(Ordering::Acquire) & STARTUP_BIT != 0
+    }
+
     /// Ends the pause.
     pub fn end(&self) {
         self.set(Paused::Nothing);
@@ -189,7 +209,7 @@ impl Pause {
             }
             let allowed = if writes { Paused::Nothing } else { Paused::Writes };
             let is_switching = writes && self.state.load(Ordering::Acquire) & SWITCHING_BIT != 0;
-            if is_switching || self.shutdown_mode() > allowed {
+            if is_switching || self.is_in_startup_wait() || self.shutdown_mode() > allowed {
                 changed.await;
                 continue;
             }

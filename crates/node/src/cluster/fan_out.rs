@@ -23,6 +23,7 @@ use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
 use crate::execution::call::{CommandResult, NodeCall};
+use crate::execution::in_sync::WriteAcks;
 use crate::node::Node;
 pub use migrating::requested_kind;
 
@@ -101,8 +102,7 @@ pub async fn query_slots<Q: ShardQuery>(
     let deadline = Instant::now() + QUERY_TIMEOUT;
     loop {
         let plan = Plan::new(call, &mut uncovered)?;
-        let coordinator =
-            Coordinator { node: call.node, worker: call.worker.index.into(), db: call.conn.db };
+        let coordinator = Coordinator::of(call);
         let others = plan
             .remotes
             .into_iter()
@@ -177,7 +177,7 @@ pub(crate) fn query_nodes(
 ) -> Vec<PendingReply> {
     let map = node.cluster.slot_map.load();
     let tls = node.live.load().settings.tls_cluster;
-    let coordinator = Coordinator { node, worker: 0, db: DbIndex(0) };
+    let coordinator = Coordinator { node, worker: 0, db: DbIndex(0), is_in_sync: false };
     let mut nodes = map.topology().visible_to(map.me());
     nodes.retain(|other| map.me() != Some(other.id) && filter(other.id));
     let others = nodes.into_iter().map(|other| RemoteNode {
@@ -199,6 +199,19 @@ struct Coordinator<'a> {
     /// The worker that waits for the replies.
     worker: usize,
     db: DbIndex,
+    /// The client must not see writes that a failover could undo, on any shard.
+    is_in_sync: bool,
+}
+
+impl<'a> Coordinator<'a> {
+    fn of(call: &NodeCall<'a>) -> Coordinator<'a> {
+        Coordinator {
+            node: call.node,
+            worker: call.worker.index.into(),
+            db: call.conn.db,
+            is_in_sync: call.conn.write_acks == WriteAcks::InSync,
+        }
+    }
 }
 
 /// The assignment of slots to nodes.
@@ -271,18 +284,23 @@ impl RemoteNode {
         if !password.is_empty() {
             encode_command(&mut out, slotward_client::auth_command(user, password));
         }
+        let mut purpose = Purpose::FanOut;
+        if coordinator.is_in_sync {
+            purpose = Purpose::InSyncFanOut;
+            encode_command(&mut out, [b"CLIENT".as_slice(), b"WRITE-ACKS", b"INSYNC"]);
+        }
         let db = coordinator.db.0.to_string();
         let slots = self.slots.to_string();
         let mut args: Vec<&[u8]> =
             vec![b"SLOTWARD", b"ASK", kind.as_bytes(), db.as_bytes(), slots.as_bytes()];
         args.extend(query.iter());
         encode_command(&mut out, args);
-        let count = if password.is_empty() { 1 } else { 2 };
+        let count = 1 + usize::from(!password.is_empty()) + usize::from(coordinator.is_in_sync);
         let bytes_max = live.data.string_bytes_max + SLOT_LIST_BYTES_MAX;
         let (sender, receiver) = oneshot::channel();
         coordinator.node.spawn_on(coordinator.worker, move |worker| async move {
             let node = worker.node.clone();
-            let reply = self.request(&node, (&out, count, bytes_max), deadline).await;
+            let reply = self.request(&node, purpose, (&out, count, bytes_max), deadline).await;
             let reply = reply.inspect_err(|error| {
                 tracing::debug!(%error, node = %self.id, "fan-out query failed");
             });
@@ -295,11 +313,12 @@ impl RemoteNode {
     async fn request(
         &self,
         node: &Arc<Node>,
+        purpose: Purpose,
         (out, count, bytes_max): (&[u8], usize, usize),
         deadline: Instant,
     ) -> io::Result<(SlotRanges, Vec<u8>)> {
         let sockets = &node.network.cached_sockets;
-        let mut cached = sockets.take(Purpose::FanOut, &self.host, self.port);
+        let mut cached = sockets.take(purpose, &self.host, self.port);
         loop {
             let was_cached = cached.is_some();
             let exchange = async {
@@ -319,7 +338,12 @@ impl RemoteNode {
             };
             match self.while_master(node, exchange, deadline).await {
                 Ok((stream, mut replies)) => {
-                    sockets.put(Purpose::FanOut, &self.host, self.port, stream);
+                    sockets.put(purpose, &self.host, self.port, stream);
+                    if let (Purpose::InSyncFanOut, [.., Value::Error(refusal), _]) =
+                        (purpose, &replies[..])
+                    {
+                        return Err(io::Error::other(refusal.clone()));
+                    }
                     return self.parse_reply(replies.pop().expect("exchange returns all replies"));
                 }
                 // The cached connection may have been closed. Retry on a new one.

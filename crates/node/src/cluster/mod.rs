@@ -5,4 +5,5 @@ pub mod fan_out;
 pub mod moves;
 pub mod open_slots;
 pub mod pubsub;
+pub mod recall;
 pub mod users;

@@ -57,6 +57,9 @@ impl Follower {
             // and they stay.
             let saving = divergence::save(node, Resume { id, next: offset });
             self.with_keepalive(wire, saving).await?.map_err(LinkError::Rollback)?;
+        } else {
+            let saving = divergence::save_if_ahead(node, offset);
+            self.with_keepalive(wire, saving).await?.map_err(LinkError::Rollback)?;
         }
         let choosing = LoadPlan::choose(node, self.has_spool_failed.take());
         let plan = self.with_keepalive(wire, choosing).await?;

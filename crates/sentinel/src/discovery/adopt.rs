@@ -18,7 +18,7 @@ use crate::raft::{GroupId, Member};
 
 /// Interval between invitations to the same node, which may have been reset.
 const INVITE_INTERVAL: Duration = Duration::from_secs(5);
-/// The same for a node without a stream. If it has lost its directory, it is a master until it is
+/// The same for a node without a stream. If it has lost its directory, it has no role until it is
 /// invited.
 const REINVITE_INTERVAL: Duration = Duration::from_millis(200);
 const REPLICA_SCAN_INTERVAL: Duration = Duration::from_secs(1);

@@ -6,12 +6,14 @@
 //!
 //! Every group starts under `watched`, which uses the Redis Sentinel protocol with any server, so
 //! failover works from the start. Once all its servers are Slotward nodes, the Raft group takes it
-//! over (`takeover`), and the leader invites the nodes to attach (`adopt`).
+//! over (`takeover`), and the leader invites the nodes to attach (`adopt`). From then on, every
+//! sentinel watches for a node that returns without its directory (`recall`).
 //!
 //! **Invariant:** at any log index, a group is managed by either `watched` or Raft, never both.
 
 mod adopt;
 mod hello;
+mod recall;
 mod takeover;
 
 use std::collections::BTreeMap;

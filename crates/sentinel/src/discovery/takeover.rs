@@ -23,6 +23,7 @@ use tokio::task::JoinSet;
 
 use super::Discovery;
 use super::adopt::{Address, Invitations, fetch_report, resolve_master, sentinels};
+use super::recall::Recalls;
 use crate::config::Monitor;
 use crate::control::SentinelView;
 use crate::report::RateLimitedLog;
@@ -94,12 +95,14 @@ impl Discovery {
             next_claim_at: Instant::now(),
             backoff: CLAIM_BACKOFF,
         };
+        let mut recalls = Recalls::default();
         while let Some(current) =
             self.watched.adoptable().into_iter().find(|other| other.name == monitor.name)
         {
             let monitor =
                 Monitor { user: current.user, password: current.password, ..monitor.clone() };
             let Some(view) = self.control.view().await else { return };
+            recalls.update(&monitor, &view.topology);
             let ownership = Ownership::of(&view.topology, &monitor.name);
             let is_changing = match &ownership {
                 Ownership::Shard(shard) => shard.phase == Phase::New,

@@ -408,7 +408,13 @@ impl ExecutionContext<'_> {
             }
             // A handover of this node concerns neither other nodes' keys nor commands without data.
             Origin::Forwarded => pause.client_mode(),
-            _ if request.is_node_command(origin) && !flags.accesses_data() => pause.client_mode(),
+            _ if request.is_node_command(origin) && !flags.accesses_data() => {
+                // The node may not be a master, so it must not say so or feed a replica.
+                if pause.is_in_startup_wait() && !flags.contains(Flags::ALLOW_BUSY) {
+                    return true;
+                }
+                pause.client_mode()
+            }
             _ => pause.data_mode(),
         };
         match mode {

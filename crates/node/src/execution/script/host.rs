@@ -336,8 +336,8 @@ impl Host for ScriptHost<'_, '_> {
     }
 
     fn set_propagation(&mut self, to: PropagationTargets) {
-        // Replicas and the AOF share one log.
-        self.session.skips_propagation = !to.replicas;
+        // Replicas and the AOF share one log. An extra copy does less harm than a lost write.
+        self.session.skips_propagation = !to.replicas && !to.aof;
     }
 
     fn cpu_seconds(&mut self) -> f64 {
