@@ -32,7 +32,7 @@ enum Divergence {
 /// master's snapshot.
 pub(super) async fn save(node: &Arc<Node>, master: Resume) -> anyhow::Result<()> {
     let local = node.replication.log.resume_position();
-    let label = format!("{:.8}-{}", local.id.to_string(), local.next);
+    let label = label(local);
     match divergence(node, local, master) {
         Divergence::None => return Ok(()),
         Divergence::Tail(_) if was_follower(node) => return Ok(()),
@@ -56,6 +56,29 @@ pub(super) async fn save(node: &Arc<Node>, master: Resume) -> anyhow::Result<()>
     // The lost writes cannot be singled out, so the whole data set is saved.
     let has_keys = node.keyspace.total_keys() > 0;
     if has_keys { rollback::save_data_set(node, &label).await } else { Ok(()) }
+}
+
+/// Like [`save`], for a replica without sentinels. Its master is behind it if that has restarted
+/// without its latest data, which may then exist only here.
+pub(super) async fn save_if_ahead(node: &Arc<Node>, master: ReplOffset) -> anyhow::Result<()> {
+    let local = node.replication.log.resume_position();
+    if local.next <= master || node.keyspace.total_keys() == 0 {
+        return Ok(());
+    }
+    let settings = node.live.load().settings.clone();
+    match rollback::save_data_set(node, &label(local)).await {
+        // A cache needs no writable directory.
+        Err(error) if settings.save.is_empty() && !settings.appendonly => {
+            tracing::warn!("discarding data that the master may lack: {}", error.root_cause());
+            Ok(())
+        }
+        saved => saved,
+    }
+}
+
+/// Names a rollback file after the position of its data.
+fn label(local: Resume) -> String {
+    format!("{:.8}-{}", local.id.to_string(), local.next)
 }
 
 /// Whether the node's last writes came from another region, which still has them.
