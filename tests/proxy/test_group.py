@@ -36,6 +36,12 @@ def test_the_read_port_leads_to_a_replica(group):
     eventually(lambda: [reader(node).call("ROLE")[0] for node in group.nodes] == [b"slave"] * 3, "the first sync")
 
 
+def test_the_read_port_redirects_no_invalidations(group):
+    """Another connection's ID may be that of a stranger on this one's replica."""
+    target, client = reader(group.nodes[0]), reader(group.nodes[0])
+    assert fails(client.call("CLIENT", "TRACKING", "ON", "REDIRECT", target.call("CLIENT", "ID")), "Use RESP3")
+
+
 # Soon after another failover, the successor may wait for a lease. A long one outlasts the proxy port's retries.
 @pytest.mark.parametrize("fault", ["handover", pytest.param(signal.SIGKILL, marks=pytest.mark.real_timing),
                                    pytest.param(signal.SIGSTOP, marks=pytest.mark.real_timing)])

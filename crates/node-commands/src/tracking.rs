@@ -45,6 +45,13 @@ impl Options {
                         "ERR A client can only redirect to a single other client",
                     ));
                 }
+                // The ID may be that of a stranger here, and the client's cache would go stale.
+                if call.conn.client.has_flag(mark::READER) && !call.node.is_cluster() {
+                    return Err(CmdError::text(
+                        "ERR Connections to proxy-read-port may reach different replicas, so REDIRECT \
+                         cannot find its client. Use RESP3 without REDIRECT, or use proxy-port",
+                    ));
+                }
                 let id = call.int(at)?;
                 let client = u64::try_from(id).ok().and_then(|id| call.node.clients.get(id));
                 let client = client.ok_or(CmdError::text(
