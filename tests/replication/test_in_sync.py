@@ -6,9 +6,10 @@ import time
 import pytest
 import redis
 
-from support import harness
+from support import harness, small
 from support.harness import eventually
 from support.resp import Connection, Error, Status, encode
+from support.shards import replica_of
 
 pytestmark = pytest.mark.usefixtures("production_workers")
 
@@ -114,6 +115,22 @@ def test_commands_about_many_keys_show_nothing_that_may_be_lost(patient_group):
         assert [commands for commands, reply in zip(pipelines, last) if UNCONFIRMED not in str(reply)] == []
     finally:
         replicas[0].signal(signal.SIGCONT)
+
+
+def test_a_query_on_all_shards_waits_for_each_of_them(folder):
+    cluster = harness.Cluster(folder, sentinel_options=("--down-after-ms", "15000"), sentinel_count=1)
+    with small.running(cluster):
+        owner, entry = cluster.master_of("b"), cluster.master_of("a")
+        replica, reader = replica_of(cluster, owner), in_sync(entry)
+        owner.call("CONFIG", "SET", "insync-timeout", 100)
+        replica.signal(signal.SIGSTOP)
+        owner.call("TS.CREATE", "b", "LABELS", "x", "y")
+        assert Connection(entry.port).call("TS.QUERYINDEX", "x=y") == [b"b"]
+        reader.send(encode(["TS.QUERYINDEX", "x=y"]))
+        # The entry asks again after each timeout.
+        eventually(lambda: owner.info("commandstats")["cmdstat_slotward|ask"]["calls"] > 3, "it to wait")
+        replica.signal(signal.SIGCONT)
+        assert reader.read() == [b"b"]
 
 
 @pytest.mark.real_timing

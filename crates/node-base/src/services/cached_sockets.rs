@@ -23,6 +23,8 @@ pub enum Purpose {
     RestrictedMigrate,
     /// Fan-out queries to other masters.
     FanOut,
+    /// The same after `CLIENT WRITE-ACKS INSYNC`.
+    InSyncFanOut,
 }
 
 /// Idle connections available for reuse.
@@ -87,7 +89,7 @@ impl CachedSockets {
     pub fn put(&self, purpose: Purpose, host: &str, port: u16, stream: Wire) {
         let stream = match stream {
             Wire::Plain(stream) => stream.into_std().ok().map(IdleStream::Plain),
-            secured => (purpose == Purpose::FanOut)
+            secured => matches!(purpose, Purpose::FanOut | Purpose::InSyncFanOut)
                 .then(|| IdleStream::Tls(thread::current().id(), secured)),
         };
         let Some(stream) = stream else { return };

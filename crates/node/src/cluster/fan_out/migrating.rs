@@ -83,7 +83,7 @@ pub(super) async fn run_as_owner<Q: ShardQuery>(
         let host = target.host.clone();
         let port = target.port_for(call.live.settings.tls_cluster);
         let remote = RemoteNode { id, host, port, slots: slots.clone(), is_importing: true };
-        let coordinator = Coordinator { node, worker: call.worker.index.into(), db: call.conn.db };
+        let coordinator = Coordinator::of(call);
         let kind = format!("{IMPORTED}{}", Q::KIND);
         let pending =
             remote.spawn_query(&coordinator, (&kind, args), Instant::now() + QUERY_TIMEOUT);
