@@ -102,6 +102,71 @@ def test_no_acknowledged_write_is_lost_while_versions_mix(folder, is_before_0_3,
         assert_encrypted(order)
 
 
+class GroupClient:
+    """Writes to the current master of a non-clustered group."""
+
+    def __init__(self, sentinels, name):
+        self.sentinel = redis.Sentinel([(harness.HOST, sentinel.port) for sentinel in sentinels], socket_timeout=5)
+        self.name = name
+
+    def client(self):
+        return self.sentinel.master_for(self.name, decode_responses=True)
+
+
+@pytest.mark.parametrize("sentinels_first", [True, False])
+def test_groups_under_the_same_sentinels_each_get_a_copy_of_their_state(folder, is_before_0_3, sentinels_first):
+    if is_before_0_3:
+        pytest.skip("the old version has no version negotiation")
+    group = harness.Group(folder)
+    options = ("--appendonly", "yes", "--write-acks", "insync")
+    shop, payroll = ([group.add_node("--shard-name", name, *options) for _ in range(2)] for name in ("shop", "payroll"))
+    order = group.sentinels + group.nodes if sentinels_first else group.nodes + group.sentinels
+    for process in order:
+        process.command[0] = os.environ["OLD"]
+
+    def state(node):
+        return set(node.call("ACL", "USERS")) - {"default"}, node.client().config_get("maxmemory")["maxmemory"]
+
+    def wait_state(nodes, users, limit):
+        eventually(lambda: all(state(node) == (users, limit) for node in nodes), f"{users} and {limit}")
+
+    try:
+        group.start()
+        eventually(group.promotable, "the groups to form")
+        for node in (shop[0], payroll[0]):
+            node.call("ACL", "SETUSER", "before", "on")
+            node.call("SLOTWARD", "SETTINGS", "SET", "maxmemory", "1000000000")
+        clients = [GroupClient(group.sentinels, name) for name in ("shop", "payroll")]
+        writers = [Writer(client) for client in clients]
+        for writer in writers:
+            writer.start()
+        for process in order:
+            upgrade(process)
+            eventually(group.promotable, "the groups to settle")
+            wait_state(group.nodes, {"before"}, "1000000000")
+        shop[0].call("ACL", "SETUSER", "intern", "on")
+        payroll[0].call("SLOTWARD", "SETTINGS", "SET", "maxmemory", "2000000000")
+        # The sentinels read the separated state from their own logs.
+        for sentinel in group.sentinels:
+            upgrade(sentinel)
+        later = group.add_node("--shard-name", "later").start()
+        replica = group.add_node("--shard-name", "shop", *options).start()
+        eventually(group.promotable, "the new nodes to join")
+        wait_state([*shop, replica], {"before", "intern"}, "1000000000")
+        wait_state(payroll, {"before"}, "2000000000")
+        assert state(later) == (set(), "0")
+        for client, writer in zip(clients, writers, strict=True):
+            writer.done.set()
+            writer.join()
+            master = client.client()
+            assert len(writer.acknowledged) > 100
+            assert [n for n in writer.acknowledged if master.get(f"key{n}") != str(n)] == []
+            print(f"{client.name}: {len(writer.acknowledged)} acknowledged writes, none lost")
+    finally:
+        group.kill()
+        harness.assert_no_panic(group.sentinels + group.nodes)
+
+
 @pytest.mark.parametrize(("sentinels", "nodes_first"), [(None, True), (passwords("pw"), False), ((), True)])
 def test_a_cluster_with_passwords_is_protected_after_the_last_upgrade(folder, is_before_0_3, sentinels, nodes_first):
     with Secured(folder, "pw", ("--appendonly", "yes"), sentinels) as cluster:

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 use slotward_topology::{
-    ClientEndpoints, DivergencePoint, Features, Member, MoveId, Node, NodeKind, OpenSlot,
-    SafetyReport, ShardId, SharedStateKind, SlotRanges, Timing, Topology,
+    ClientEndpoints, Deployment, DivergencePoint, Features, Member, MoveId, Node, NodeKind,
+    OpenSlot, SafetyReport, ShardId, SharedStateKind, SlotRanges, Timing, Topology,
 };
 use slotward_types::{Epoch, NodeId, ReplOffset};
 
@@ -140,7 +140,8 @@ pub enum Entry {
         /// The deposed master's final replication offset.
         end: ReplOffset,
     },
-    /// Replaces cluster-wide state. Every node applies it before acting on later entries.
+    /// Replaces state that all deployments have in common. Every node applies it before acting on
+    /// later entries.
     SetCommon {
         /// The kind of state.
         kind: SharedStateKind,
@@ -222,6 +223,46 @@ pub enum Entry {
         /// The new report. Its version must follow that of the current one.
         report: SafetyReport,
     },
+    /// Gives each deployment its own copy of the users, settings, functions and indexes.
+    SeparateState,
+    /// A node changes the state of its deployment.
+    ChangeState {
+        /// The node.
+        by: Proposer,
+        /// The kind of state.
+        kind: SharedStateKind,
+        /// The expected current version; for [`StateEdit::Restore`], the version of the copy.
+        version: u64,
+        /// The change.
+        edit: StateEdit,
+    },
+}
+
+/// The preconditions of an [`Entry::ChangeState`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Proposer {
+    /// The node, which must still be in this incarnation.
+    pub member: Member,
+    /// The deployment that it must still belong to.
+    pub deployment: Deployment,
+}
+
+/// A change to one kind of state.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum StateEdit {
+    /// The complete new state.
+    Replace(Vec<u8>),
+    /// The new state is the old one with its middle replaced.
+    Patch {
+        /// Bytes kept at the start.
+        prefix: u64,
+        /// Bytes kept at the end.
+        suffix: u64,
+        /// The new bytes between prefix and suffix.
+        middle: Vec<u8>,
+    },
+    /// A member's copy of state that a rebuilt log lacks.
+    Restore(Vec<u8>),
 }
 
 impl Entry {
@@ -257,6 +298,12 @@ impl Entry {
             Entry::SetCommon { kind: SharedStateKind::Regions, payload, .. } => {
                 slotward_regions::Regions::needed_feature(payload)
             }
+            Entry::ChangeState {
+                kind: SharedStateKind::Regions,
+                edit: StateEdit::Replace(payload),
+                ..
+            } => Features::SEPARATE_STATE.union(slotward_regions::Regions::needed_feature(payload)),
+            Entry::SeparateState | Entry::ChangeState { .. } => Features::SEPARATE_STATE,
             Entry::PatchCommon { .. } => Features::SHARED_STATE_DELTAS,
             Entry::SetOpenSlot { .. } => Features::OPEN_SLOTS,
             _ => Features::NONE,
@@ -268,18 +315,43 @@ impl Entry {
     pub fn as_delta(&self, topology: &Topology) -> Option<Entry> {
         /// Minimum number of unchanged bytes that makes a delta worthwhile.
         const UNCHANGED_BYTES_MIN: usize = 1024;
-        let Entry::SetCommon { kind, version, payload: new } = self else { return None };
-        let old = Some(topology.shared_state(*kind)).filter(|old| old.version == *version)?;
+        let (kind, version, new, by) = match self {
+            Entry::SetCommon { kind, version, payload } => (*kind, *version, payload, None),
+            Entry::ChangeState { by, kind, version, edit: StateEdit::Replace(payload) } => {
+                (*kind, *version, payload, Some(*by))
+            }
+            _ => return None,
+        };
+        let old =
+            by.map_or(topology.shared_state(kind), |by| topology.state_of(by.deployment, kind));
+        let old = Some(old).filter(|old| old.version == version)?;
         let prefix = old.payload.iter().zip(new).take_while(|(a, b)| a == b).count();
         let ends = old.payload[prefix..].iter().rev().zip(new[prefix..].iter().rev());
         let suffix = ends.take_while(|(a, b)| a == b).count();
-        (prefix + suffix >= UNCHANGED_BYTES_MIN).then(|| Entry::PatchCommon {
-            kind: *kind,
-            version: *version,
-            prefix: prefix as u64,
-            suffix: suffix as u64,
-            middle: new[prefix..new.len() - suffix].to_vec(),
+        if prefix + suffix < UNCHANGED_BYTES_MIN {
+            return None;
+        }
+        let middle = new[prefix..new.len() - suffix].to_vec();
+        let (prefix, suffix) = (prefix as u64, suffix as u64);
+        Some(match by {
+            Some(by) => {
+                let edit = StateEdit::Patch { prefix, suffix, middle };
+                Entry::ChangeState { by, kind, version, edit }
+            }
+            None => Entry::PatchCommon { kind, version, prefix, suffix, middle },
         })
+    }
+
+    /// The size of the complete state that the entry carries, if any.
+    pub fn payload_len(&self) -> usize {
+        match self {
+            Entry::SetCommon { payload, .. }
+            | Entry::ChangeState {
+                edit: StateEdit::Replace(payload) | StateEdit::Restore(payload),
+                ..
+            } => payload.len(),
+            _ => 0,
+        }
     }
 }
 

@@ -15,6 +15,7 @@ use crate::entry::{Change, Entry, PromotionBasis, Rejected};
 use crate::plant::{Plant, enforced, is_broken, planted};
 
 mod common;
+mod deployments;
 mod groups;
 mod moves;
 mod regions;
@@ -35,14 +36,18 @@ pub fn apply(topology: &mut Topology, index: u64, entry: &Entry) -> ApplyResult 
     let changes = match entry {
         Entry::Register(registration) => groups::register(topology, registration),
         Entry::Meet { by, host, port } => meet(topology, *by, host, *port),
-        Entry::Forget { by, node } => forget(topology, *by, *node),
+        Entry::Forget { by, node } => {
+            deployments::remove_node(topology, *node, |topology| forget(topology, *by, *node))
+        }
         Entry::AddSlots { node, slots } => add_slots(topology, *node, slots),
         Entry::DelSlots { node, slots } => del_slots(topology, *node, slots),
         Entry::GiveSlots { by, slots, to } => slots::reassign(topology, *by, slots, *to),
         Entry::SetConfigEpoch { node, epoch } => set_config_epoch(topology, *node, *epoch),
         Entry::BumpEpoch { node } => bump_epoch(topology, *node),
         Entry::Replicate { node, master } => replicate(topology, *node, *master),
-        Entry::Reset { node } => reset(topology, *node),
+        Entry::Reset { node } => {
+            deployments::remove_node(topology, node.node, |topology| reset(topology, *node))
+        }
         Entry::Serve { shard, epoch, by } => mark_serving(topology, *shard, *epoch, *by),
         Entry::SetInSync { shard, epoch, version, by, members } => {
             set_in_sync(topology, *shard, *epoch, *version, *by, members)
@@ -76,7 +81,12 @@ pub fn apply(topology: &mut Topology, index: u64, entry: &Entry) -> ApplyResult 
         }
         Entry::SetOpenSlot { by, slot, open } => slots::set_open(topology, *by, *slot, *open),
         Entry::ReportSafety { by, report } => report_safety(topology, *by, *report),
+        Entry::SeparateState => Ok(deployments::separate(topology)),
+        Entry::ChangeState { by, kind, version, edit } => {
+            deployments::change(topology, *by, *kind, *version, edit)
+        }
     }?;
+    deployments::prune(topology);
     slots::close_finished_migrations(topology);
     let cancelled = moves::prune_stale(topology);
     assert!(

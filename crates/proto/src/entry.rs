@@ -1,6 +1,6 @@
 //! Proposals and their outcomes on the wire.
 
-use slotward_failover::{self as ours, Entry};
+use slotward_failover::{self as ours, Entry, Proposer, StateEdit};
 use slotward_topology::{Member, MoveId, ShardId, SharedStateKind, SlotRanges};
 use slotward_types::{Epoch, NodeId, ReplOffset};
 
@@ -57,7 +57,9 @@ impl From<&Entry> for wire::Entry {
                 end: end.0,
             }),
             Entry::SetTiming(timing) => E::SetTiming(timing.into()),
-            Entry::SetCommon { kind, version, payload } => set_common(*kind, *version, payload),
+            Entry::SetCommon { kind, version, payload } => {
+                E::SetCommon(set_common(*kind, *version, payload))
+            }
             Entry::BeginMove { slots, source, source_epoch, target, target_epoch } => {
                 begin_move(slots, (*source, *source_epoch), (*target, *target_epoch))
             }
@@ -68,10 +70,14 @@ impl From<&Entry> for wire::Entry {
             Entry::Claim { group } => E::Claim(group.clone()),
             Entry::Release { group, epoch } => release(group, *epoch),
             Entry::PatchCommon { kind, version, prefix, suffix, middle } => {
-                patch_common(*kind, *version, (*prefix, *suffix), middle)
+                E::PatchCommon(patch_common(*kind, *version, (*prefix, *suffix), middle))
             }
             Entry::SetOpenSlot { by, slot, open } => set_open_slot(*by, open_to_wire(*slot, *open)),
             Entry::ReportSafety { by, report } => report_safety(*by, *report),
+            Entry::SeparateState => E::SeparateState(wire::Empty {}),
+            Entry::ChangeState { by, kind, version, edit } => {
+                change_state(*by, *kind, *version, edit)
+            }
         };
         wire::Entry { entry: Some(entry) }
     }
@@ -99,10 +105,31 @@ fn patch_common(
     version: u64,
     (prefix, suffix): (u64, u64),
     middle: &[u8],
-) -> wire::entry::Entry {
+) -> wire::PatchCommon {
     let kind = wire::CommonKind::from(kind).into();
     let middle = middle.to_vec();
-    wire::entry::Entry::PatchCommon(wire::PatchCommon { kind, version, prefix, suffix, middle })
+    wire::PatchCommon { kind, version, prefix, suffix, middle, by: None }
+}
+
+fn change_state(
+    by: Proposer,
+    kind: SharedStateKind,
+    version: u64,
+    edit: &StateEdit,
+) -> wire::entry::Entry {
+    let member = member_to_wire(by.member);
+    let by = Some(wire::Proposer { member, deployment: Some(by.deployment.into()) });
+    match edit {
+        StateEdit::Replace(payload) | StateEdit::Restore(payload) => {
+            let is_restore = matches!(edit, StateEdit::Restore(_));
+            let set = set_common(kind, version, payload);
+            wire::entry::Entry::SetCommon(wire::SetCommon { by, is_restore, ..set })
+        }
+        StateEdit::Patch { prefix, suffix, middle } => {
+            let patch = patch_common(kind, version, (*prefix, *suffix), middle);
+            wire::entry::Entry::PatchCommon(wire::PatchCommon { by, ..patch })
+        }
+    }
 }
 
 fn set_open_slot(by: Member, open: wire::OpenSlot) -> wire::entry::Entry {
@@ -200,25 +227,57 @@ impl TryFrom<wire::Entry> for Entry {
                 end: ReplOffset(report.end),
             },
             E::SetTiming(timing) => Entry::SetTiming(timing.into()),
-            E::SetCommon(set) => {
-                let common = required(set.common, "the cluster-wide state")?;
-                let version = common.version;
-                let payload = common.payload;
-                Entry::SetCommon { kind: common_kind(set.kind)?, version, payload }
-            }
+            E::SetCommon(set) => set.try_into()?,
             E::BeginMove(begin) => begin.try_into()?,
             E::CommitMove(commit) => commit.try_into()?,
             E::CancelMove(cancel) => Entry::CancelMove { id: MoveId(cancel.id) },
             E::Claim(group) => Entry::Claim { group },
-            E::PatchCommon(wire::PatchCommon { kind, version, prefix, suffix, middle }) => {
-                Entry::PatchCommon { kind: common_kind(kind)?, version, prefix, suffix, middle }
-            }
+            E::PatchCommon(patch) => patch.try_into()?,
             E::SetOpenSlot(set) => set.try_into()?,
             E::ReportSafety(report) => report.try_into()?,
+            E::SeparateState(_) => Entry::SeparateState,
             E::Release(wire::Release { group, epoch }) => {
                 Entry::Release { group, epoch: Epoch(epoch) }
             }
         })
+    }
+}
+
+impl TryFrom<wire::Proposer> for Proposer {
+    type Error = InvalidMessage;
+
+    fn try_from(by: wire::Proposer) -> Result<Self, InvalidMessage> {
+        Ok(Proposer {
+            member: member(by.member, "the entry's proposer")?,
+            deployment: required(by.deployment, "the proposer's deployment")?.try_into()?,
+        })
+    }
+}
+
+impl TryFrom<wire::SetCommon> for Entry {
+    type Error = InvalidMessage;
+
+    fn try_from(set: wire::SetCommon) -> Result<Self, InvalidMessage> {
+        let kind = common_kind(set.kind)?;
+        let wire::Common { version, payload } = required(set.common, "the cluster-wide state")?;
+        let Some(by) = set.by else { return Ok(Entry::SetCommon { kind, version, payload }) };
+        let edit =
+            if set.is_restore { StateEdit::Restore(payload) } else { StateEdit::Replace(payload) };
+        Ok(Entry::ChangeState { by: by.try_into()?, kind, version, edit })
+    }
+}
+
+impl TryFrom<wire::PatchCommon> for Entry {
+    type Error = InvalidMessage;
+
+    fn try_from(patch: wire::PatchCommon) -> Result<Self, InvalidMessage> {
+        let wire::PatchCommon { kind, version, prefix, suffix, middle, by } = patch;
+        let kind = common_kind(kind)?;
+        let Some(by) = by else {
+            return Ok(Entry::PatchCommon { kind, version, prefix, suffix, middle });
+        };
+        let edit = StateEdit::Patch { prefix, suffix, middle };
+        Ok(Entry::ChangeState { by: by.try_into()?, kind, version, edit })
     }
 }
 
@@ -293,11 +352,12 @@ impl TryFrom<wire::CommitMove> for Entry {
     }
 }
 
-fn set_common(kind: SharedStateKind, version: u64, payload: &[u8]) -> wire::entry::Entry {
-    wire::entry::Entry::SetCommon(wire::SetCommon {
+fn set_common(kind: SharedStateKind, version: u64, payload: &[u8]) -> wire::SetCommon {
+    wire::SetCommon {
         kind: wire::CommonKind::from(kind).into(),
         common: Some(wire::Common { version, payload: payload.to_vec() }),
-    })
+        ..wire::SetCommon::default()
+    }
 }
 
 fn begin_move(

@@ -5,14 +5,14 @@ use std::sync::Arc;
 use prost::Message;
 use slotward_failover::{
     Ack, Entry, FailoverMode, FailoverRequest, Heartbeat, LinkState, NodeRole, Outcome,
-    PeerMessage, Prepare, Prepared, PromotionBasis, Registration, Rejected, ReplPosition,
-    SentinelId, ToNode, ToSentinel, Vote,
+    PeerMessage, Prepare, Prepared, PromotionBasis, Proposer, Registration, Rejected, ReplPosition,
+    SentinelId, StateEdit, ToNode, ToSentinel, Vote,
 };
 use slotward_topology::{
-    ClientEndpoints, CommittedMove, DivergencePoint, FormerMaster, Health, InSyncSet, Liveness,
-    Member, Move, MoveId, Moves, Node, NodeHealth, NodeKind, Phase, PromotionRecord, ReleasedGroup,
-    Shard, ShardHints, ShardId, SharedState, SharedStateKind, SlotRanges, Timing, Topology,
-    UnmanagedGroups,
+    ClientEndpoints, CommittedMove, Deployment, DivergencePoint, FormerMaster, Health, InSyncSet,
+    Liveness, Member, Move, MoveId, Moves, Node, NodeHealth, NodeKind, Phase, PromotionRecord,
+    ReleasedGroup, Shard, ShardHints, ShardId, SharedState, SharedStateKind, SlotRanges, Timing,
+    Topology, UnmanagedGroups,
 };
 use slotward_types::{Epoch, Incarnation, Millis, NodeId, ReplId, ReplOffset};
 
@@ -53,6 +53,11 @@ fn client_endpoints() -> ClientEndpoints {
         tls_port: 5,
         hidden: true,
     }
+}
+
+fn change_state(deployment: Deployment, edit: StateEdit) -> Entry {
+    let by = Proposer { member: member(1), deployment };
+    Entry::ChangeState { by, kind: SharedStateKind::Users, version: 4, edit }
 }
 
 fn topology() -> Topology {
@@ -108,6 +113,10 @@ fn topology() -> Topology {
     let left = ReleasedGroup { epoch: EPOCH, master: Some(master) };
     Topology {
         places: ShardHints::default(),
+        sharing: slotward_topology::Sharing::View {
+            owner: Some(Deployment::Group(ShardId(2))),
+            recovering: vec![SharedStateKind::Users],
+        },
         version: 77,
         nodes: [node(1, NodeKind::Cluster), node(2, plain)].map(|node| (node.id, node)).into(),
         shards: [(SHARD, shard)].into(),
@@ -238,6 +247,13 @@ fn entries_round_trip() {
         },
         Entry::SetOpenSlot { by: member(1), slot: 7, open: None },
         Entry::ReportSafety { by: member(1), report: Default::default() },
+        Entry::SeparateState,
+        change_state(Deployment::Cluster, StateEdit::Replace(vec![1])),
+        change_state(Deployment::Group(ShardId(2)), StateEdit::Restore(vec![2])),
+        change_state(
+            Deployment::Node(member(1).node),
+            StateEdit::Patch { prefix: 1, suffix: 2, middle: vec![3] },
+        ),
         Entry::Promote {
             shard: ShardId(1),
             epoch: EPOCH,

@@ -291,6 +291,7 @@ impl From<&ours::Topology> for wire::Topology {
             indexes: Some((&topology.indexes).into()),
             unmanaged: Some((&topology.unmanaged).into()),
             features_used: topology.features_used.0,
+            view: view_to_wire(&topology.sharing),
         }
     }
 }
@@ -306,6 +307,7 @@ impl TryFrom<wire::Topology> for ours::Topology {
         Ok(ours::Topology {
             places: ours::ShardHints::default(),
             features_used: ours::Features(topology.features_used),
+            sharing: topology.view.map(TryInto::try_into).transpose()?.unwrap_or_default(),
             version: topology.version,
             nodes: nodes.map(|node| node.map(|node| (node.id, node))).collect::<Result<_, _>>()?,
             shards: shards
@@ -322,6 +324,57 @@ impl TryFrom<wire::Topology> for ours::Topology {
             regions: topology.regions.map(Into::into).unwrap_or_default(),
             indexes: topology.indexes.map(Into::into).unwrap_or_default(),
             unmanaged: topology.unmanaged.map(TryInto::try_into).transpose()?.unwrap_or_default(),
+        })
+    }
+}
+
+/// The states in the sentinels' log are never sent together.
+fn view_to_wire(sharing: &ours::Sharing) -> Option<wire::View> {
+    match sharing {
+        ours::Sharing::Common => None,
+        ours::Sharing::Separate(_) => Some(wire::View::default()),
+        ours::Sharing::View { owner, recovering } => Some(wire::View {
+            owner: owner.map(Into::into),
+            recovering: recovering
+                .iter()
+                .map(|kind| wire::CommonKind::from(*kind).into())
+                .collect(),
+        }),
+    }
+}
+
+impl TryFrom<wire::View> for ours::Sharing {
+    type Error = InvalidMessage;
+
+    fn try_from(view: wire::View) -> Result<Self, InvalidMessage> {
+        Ok(ours::Sharing::View {
+            owner: view.owner.map(TryInto::try_into).transpose()?,
+            recovering: view.recovering.into_iter().map(common_kind).collect::<Result<_, _>>()?,
+        })
+    }
+}
+
+impl From<ours::Deployment> for wire::Deployment {
+    fn from(deployment: ours::Deployment) -> Self {
+        use wire::deployment::Deployment as D;
+        let deployment = match deployment {
+            ours::Deployment::Cluster => D::Cluster(wire::Empty {}),
+            ours::Deployment::Group(shard) => D::Group(shard.0),
+            ours::Deployment::Node(node) => D::Node(id_bytes(node)),
+        };
+        wire::Deployment { deployment: Some(deployment) }
+    }
+}
+
+impl TryFrom<wire::Deployment> for ours::Deployment {
+    type Error = InvalidMessage;
+
+    fn try_from(deployment: wire::Deployment) -> Result<Self, InvalidMessage> {
+        use wire::deployment::Deployment as D;
+        Ok(match required(deployment.deployment, "the deployment")? {
+            D::Cluster(_) => ours::Deployment::Cluster,
+            D::Group(shard) => ours::Deployment::Group(ours::ShardId(shard)),
+            D::Node(node) => ours::Deployment::Node(node_id(&node)?),
         })
     }
 }

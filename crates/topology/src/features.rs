@@ -31,10 +31,12 @@ impl Features {
     pub const ACTIVE_ACTIVE_V2: Features = Features(1 << 6);
     /// Settings that apply to a whole shard, and forced promotions that the log verifies.
     pub const SHARD_SETTINGS: Features = Features(1 << 7);
+    /// Each cluster and group has its own users, settings, functions and indexes.
+    pub const SEPARATE_STATE: Features = Features(1 << 8);
     /// All features supported by this version.
-    pub const ALL: Features = Features(0b1111_1111);
+    pub const ALL: Features = Features(0b1_1111_1111);
 
-    const NAMES: [(Features, &str); 8] = [
+    const NAMES: [(Features, &str); 9] = [
         (Features::FORCED_PROMOTION, "forced-promotion"),
         (Features::SHARED_STATE_DELTAS, "common-deltas"),
         (Features::OPEN_SLOTS, "open-slots"),
@@ -43,6 +45,7 @@ impl Features {
         (Features::ACTIVE_ACTIVE, "active-active"),
         (Features::ACTIVE_ACTIVE_V2, "active-active-v2"),
         (Features::SHARD_SETTINGS, "shard-settings"),
+        (Features::SEPARATE_STATE, "separate-state"),
     ];
 
     /// Whether every feature of `other` is in this set.

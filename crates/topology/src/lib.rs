@@ -8,6 +8,7 @@
 //! **Invariant:** a map is only ever replaced by a newer version.
 
 pub mod cluster_nodes;
+mod deployment;
 mod features;
 mod lineage;
 mod marker;
@@ -23,6 +24,7 @@ mod topology;
 mod unmanaged;
 mod viewpoint;
 
+pub use deployment::{Deployment, DeploymentState, OwnedState, Sharing};
 pub use features::Features;
 pub use lineage::GENERATION_STEP;
 pub use marker::SlotMarker;

@@ -4,6 +4,7 @@
 //! re-created, reuses version numbers for different content. Monotonic counters are compared
 //! instead.
 
+use crate::deployment::{Deployment, Sharing};
 use crate::topology::{PROMOTIONS_MAX, PromotionRecord, Shard, SharedStateKind, Topology};
 
 /// A rebuilt sentinel group starts its versions and Raft terms at the next multiple of this.
@@ -40,11 +41,26 @@ impl Topology {
         let has_older_shard = known.shards.values().any(|known| {
             self.shards.get(&known.id).is_some_and(|shard| !shard.is_successor_of(known))
         });
-        let is_older = |kind| self.shared_state(kind).version < known.shared_state(kind).version;
         has_older_shard
             || self.shards_ever < known.shards_ever
             || self.moves.ever < known.moves.ever
-            || SharedStateKind::ALL.into_iter().any(is_older)
+            || SharedStateKind::ALL.into_iter().any(|kind| self.has_older_state(known, kind))
+    }
+
+    /// Versions are comparable only within a deployment.
+    fn has_older_state(&self, known: &Topology, kind: SharedStateKind) -> bool {
+        let known_version = known.shared_state(kind).version;
+        if !kind.is_per_deployment() || !self.is_separated() {
+            return self.shared_state(kind).version < known_version;
+        }
+        known.owner().is_some_and(|owner| {
+            let is_comparable =
+                matches!(self.sharing, Sharing::Separate(_)) || self.owner() == Some(owner);
+            is_comparable
+                && !matches!(owner, Deployment::Node(_))
+                && !self.is_recovering(owner, kind)
+                && self.state_of(owner, kind).version < known_version
+        })
     }
 }
 

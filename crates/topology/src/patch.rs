@@ -20,7 +20,8 @@ pub struct TopologyPatch {
 }
 
 impl Topology {
-    /// Returns the patch that turns `base` into this topology.
+    /// Returns the patch that turns `base` into this topology. Both must have the same
+    /// [`Topology::owner`], since equal versions stand for equal payloads.
     pub fn diff_from(&self, base: &Topology) -> TopologyPatch {
         let mut changed = Topology {
             version: self.version,
@@ -30,6 +31,7 @@ impl Topology {
             timing: self.timing.clone(),
             moves: self.moves.clone(),
             unmanaged: self.unmanaged.clone(),
+            sharing: self.sharing.clone(),
             features_used: self.features_used,
             ..Topology::default()
         };

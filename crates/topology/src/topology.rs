@@ -10,6 +10,7 @@ use std::sync::{Arc, OnceLock};
 use serde::{Deserialize, Serialize};
 use slotward_types::{Epoch, Incarnation, Millis, NodeId, ReplOffset, Slot};
 
+use crate::deployment::Sharing;
 use crate::features::Features;
 use crate::moves::Moves;
 use crate::ranges::SlotRanges;
@@ -304,7 +305,7 @@ impl Timing {
 }
 
 /// A kind of cluster-wide state distributed with the topology.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum SharedStateKind {
     /// Function libraries, in `FUNCTION DUMP` format.
     Functions,
@@ -330,6 +331,19 @@ impl SharedStateKind {
         SharedStateKind::AuthKeys,
         SharedStateKind::Regions,
     ];
+
+    /// The kinds that each [`crate::Deployment`] has for itself.
+    pub const PER_DEPLOYMENT: [SharedStateKind; 4] = [
+        SharedStateKind::Functions,
+        SharedStateKind::Users,
+        SharedStateKind::Settings,
+        SharedStateKind::Indexes,
+    ];
+
+    /// Whether this is one of [`SharedStateKind::PER_DEPLOYMENT`].
+    pub fn is_per_deployment(self) -> bool {
+        SharedStateKind::PER_DEPLOYMENT.contains(&self)
+    }
 }
 
 impl fmt::Display for SharedStateKind {
@@ -391,6 +405,10 @@ pub struct Topology {
     /// Roles in replication between regions. Serialized separately, like `unmanaged`.
     #[serde(skip)]
     pub regions: SharedState,
+    /// Whose state `functions`, `users`, `settings` and `indexes` are. Serialized separately, like
+    /// `unmanaged`.
+    #[serde(skip)]
+    pub sharing: Sharing,
     /// The features that log entries have required: a sentinel without them cannot join. Serialized
     /// separately, like `unmanaged`.
     #[serde(skip)]

@@ -2,7 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use slotward_topology::{Shard, SharedStateKind, SlotRanges, Topology};
+use slotward_topology::{
+    Deployment, Shard, SharedState, SharedStateKind, Sharing, SlotRanges, Topology,
+};
 use slotward_types::NodeId;
 
 use super::{ClusterEvent, EventKind, SlotTransfer, address, address_of};
@@ -34,9 +36,7 @@ pub(crate) fn changes(
     diff_slots(before, after, &mut events);
     diff_moves(before, after, &mut events);
     events.extend(super::regions::changes(before, after));
-    events.extend(
-        SharedStateKind::ALL.into_iter().filter_map(|kind| diff_shared_state(before, after, kind)),
-    );
+    diff_deployments(before, after, &mut events);
     if before.timing != after.timing {
         let text = "the failover timing has changed";
         events.push(ClusterEvent::new(EventKind::Settings, text));
@@ -230,15 +230,38 @@ fn diff_moves(before: &Topology, after: &Topology, events: &mut Vec<ClusterEvent
     }
 }
 
+/// Adds the events for changed users, settings, functions, indexes and keys.
+fn diff_deployments(before: &Topology, after: &Topology, events: &mut Vec<ClusterEvent>) {
+    let diff = |deployment, kind| {
+        diff_shared_state(before.state_of(deployment, kind), after.state_of(deployment, kind), kind)
+    };
+    let Sharing::Separate(states) = &after.sharing else {
+        return events.extend(
+            SharedStateKind::ALL.map(|kind| diff(Deployment::Cluster, kind)).into_iter().flatten(),
+        );
+    };
+    events.extend(diff(Deployment::Cluster, SharedStateKind::AuthKeys));
+    for &deployment in states.keys() {
+        let group = match deployment {
+            Deployment::Cluster => None,
+            Deployment::Group(shard) => after.shards.get(&shard),
+            Deployment::Node(_) => continue,
+        };
+        let changes = SharedStateKind::PER_DEPLOYMENT.map(|kind| diff(deployment, kind));
+        events.extend(changes.into_iter().flatten().map(|event| match group {
+            Some(shard) => event.with_shard(shard),
+            None => event,
+        }));
+    }
+}
+
 /// Returns the event for a change to cluster-wide state. Lists only names, because values may be
 /// secret.
 fn diff_shared_state(
-    before: &Topology,
-    after: &Topology,
+    old: &SharedState,
+    new: &SharedState,
     kind: SharedStateKind,
 ) -> Option<ClusterEvent> {
-    let old = before.shared_state(kind);
-    let new = after.shared_state(kind);
     if old.version == new.version {
         return None;
     }

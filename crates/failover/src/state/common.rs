@@ -1,4 +1,4 @@
-//! Updates to cluster-wide state.
+//! Updates to the state that all deployments have in common.
 
 use slotward_topology::{SHARED_STATE_BYTES_MAX, SharedState, SharedStateKind, Topology};
 
@@ -18,12 +18,29 @@ pub(super) fn patch(
     if old.version != version {
         return Err(Rejected::StaleCommon { kind, version: old.version });
     }
-    if prefix.saturating_add(suffix) > old.payload.len() as u64 {
+    let payload = patched(kind, &old.payload, prefix, suffix, middle)?;
+    set(topology, kind, version, &payload)
+}
+
+/// Returns `old` with its middle replaced.
+pub(super) fn patched(
+    kind: SharedStateKind,
+    old: &[u8],
+    prefix: u64,
+    suffix: u64,
+    middle: &[u8],
+) -> Result<Vec<u8>, Rejected> {
+    if prefix.saturating_add(suffix) > old.len() as u64 {
         return refused(&format!("the delta does not fit the {kind}"));
     }
-    let end = old.payload.len() - suffix as usize;
-    let payload = [&old.payload[..prefix as usize], middle, &old.payload[end..]].concat();
-    set(topology, kind, version, &payload)
+    Ok([&old[..prefix as usize], middle, &old[old.len() - suffix as usize..]].concat())
+}
+
+pub(super) fn check_size(kind: SharedStateKind, payload: &[u8]) -> Result<(), Rejected> {
+    if payload.len() > SHARED_STATE_BYTES_MAX {
+        return refused(&format!("the {kind} are too long for a cluster"));
+    }
+    Ok(())
 }
 
 /// Replaces the payload, if `version` is current.
@@ -34,12 +51,11 @@ pub(super) fn set(
     payload: &[u8],
 ) -> ApplyResult {
     let common = topology.shared_state(kind);
-    if common.version != version {
+    // An entry that the separation has overtaken names no deployment.
+    if common.version != version || (kind.is_per_deployment() && topology.is_separated()) {
         return Err(Rejected::StaleCommon { kind, version: common.version });
     }
-    if payload.len() > SHARED_STATE_BYTES_MAX {
-        return refused(&format!("the {kind} are too long for a cluster"));
-    }
+    check_size(kind, payload)?;
     let mut changes = vec![Change::Common(kind)];
     if kind == SharedStateKind::Regions {
         changes.extend(super::regions::prepare_change(topology, payload)?);

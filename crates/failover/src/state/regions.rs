@@ -3,10 +3,10 @@
 //! Rule numbers in this module refer to docs/internals/cross-region.md.
 
 use slotward_regions::{Region, Regions};
-use slotward_topology::{NodeKind, SharedStateKind, Topology};
+use slotward_topology::{Deployment, NodeKind, SharedStateKind, Topology};
 
 use super::{ApplyResult, refused};
-use crate::entry::{Change, Entry, Rejected};
+use crate::entry::{Change, Entry, Rejected, StateEdit};
 
 const SWITCHING: &str = "a switch between regions is in progress: try again";
 
@@ -34,6 +34,21 @@ pub(super) fn check(topology: &Topology, entry: &Entry) -> Result<(), Rejected> 
             }
             _ => Ok(()),
         },
+        Entry::ChangeState { by, kind, edit, .. } if !matches!(edit, StateEdit::Restore(_)) => {
+            let node = topology.nodes.get(&by.member.node);
+            let node = node.filter(|_| !matches!(by.deployment, Deployment::Node(_)));
+            let region = node.and_then(|node| regions.pairs.get(&node.kind));
+            match region
+                .filter(|region| !region.allows_changes())
+                .map(|region| (kind, region.with_users))
+            {
+                Some(
+                    (SharedStateKind::Functions | SharedStateKind::Indexes, _)
+                    | (SharedStateKind::Users, true),
+                ) => refused(SWITCHING),
+                _ => Ok(()),
+            }
+        }
         // `MIGRATE` logs a deletion, which the follower would apply.
         Entry::SetOpenSlot { open: Some(_), .. } if regions.contains(&NodeKind::Cluster) => {
             refused(

@@ -284,6 +284,45 @@ pub struct Topology {
     pub unmanaged: ::core::option::Option<Unmanaged>,
     #[prost(uint64, tag = "21")]
     pub features_used: u64,
+    /// Whose functions, users, settings and indexes these are. Absent while all nodes share them.
+    #[prost(message, optional, tag = "22")]
+    pub view: ::core::option::Option<View>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct View {
+    /// Absent for a node that has not registered.
+    #[prost(message, optional, tag = "1")]
+    pub owner: ::core::option::Option<Deployment>,
+    /// The kinds of which a member may have a later version than the rebuilt log.
+    #[prost(enumeration = "CommonKind", repeated, tag = "2")]
+    pub recovering: ::prost::alloc::vec::Vec<i32>,
+}
+/// Nodes that share users, settings, functions and indexes.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Deployment {
+    #[prost(oneof = "deployment::Deployment", tags = "1, 2, 3")]
+    pub deployment: ::core::option::Option<deployment::Deployment>,
+}
+/// Nested message and enum types in `Deployment`.
+pub mod deployment {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Deployment {
+        #[prost(message, tag = "1")]
+        Cluster(super::Empty),
+        /// The shard of a non-clustered group.
+        #[prost(uint64, tag = "2")]
+        Group(u64),
+        /// A node outside the cluster.
+        #[prost(bytes, tag = "3")]
+        Node(::prost::alloc::vec::Vec<u8>),
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Proposer {
+    #[prost(message, optional, tag = "1")]
+    pub member: ::core::option::Option<Member>,
+    #[prost(message, optional, tag = "2")]
+    pub deployment: ::core::option::Option<Deployment>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Unmanaged {
@@ -565,7 +604,7 @@ pub mod propose_reply {
 pub struct Entry {
     #[prost(
         oneof = "entry::Entry",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 21, 30, 31, 32, 33, 34"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 21, 30, 31, 32, 33, 34, 35"
     )]
     pub entry: ::core::option::Option<entry::Entry>,
 }
@@ -623,6 +662,8 @@ pub mod entry {
         SetOpenSlot(super::SetOpenSlot),
         #[prost(message, tag = "34")]
         ReportSafety(super::ReportSafety),
+        #[prost(message, tag = "35")]
+        SeparateState(super::Empty),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -644,6 +685,8 @@ pub struct PatchCommon {
     pub suffix: u64,
     #[prost(bytes = "vec", tag = "5")]
     pub middle: ::prost::alloc::vec::Vec<u8>,
+    #[prost(message, optional, tag = "6")]
+    pub by: ::core::option::Option<Proposer>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SetOpenSlot {
@@ -666,6 +709,12 @@ pub struct SetCommon {
     /// Carries the version that it replaces.
     #[prost(message, optional, tag = "2")]
     pub common: ::core::option::Option<Common>,
+    /// Makes this a `ChangeState` entry. Version 0.5 ignores it.
+    #[prost(message, optional, tag = "3")]
+    pub by: ::core::option::Option<Proposer>,
+    /// With `by`: `common` is a member's copy, with its own version.
+    #[prost(bool, tag = "4")]
+    pub is_restore: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Registration {

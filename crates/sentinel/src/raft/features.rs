@@ -11,7 +11,7 @@ use std::path::Path;
 use std::sync::MutexGuard;
 use std::sync::atomic::Ordering;
 
-use slotward_failover::{Entry, Rejected};
+use slotward_failover::{Entry, Rejected, StateEdit};
 use slotward_proto::raft::{HelloReply, Sentinel};
 use slotward_topology::Features;
 
@@ -113,11 +113,34 @@ impl Group {
         others.map(|id| announced.for_member(*id)).fold(Features::ALL, Features::intersection)
     }
 
+    /// Whether each deployment has its own users, settings, functions and indexes.
+    pub(crate) fn is_state_separated(&self) -> bool {
+        self.inner.machine.topology().is_separated()
+    }
+
     /// Converts the entry to the form to append to the log.
     ///
     /// # Errors
     /// If a member could not decode the entry.
     pub(super) fn negotiate(&self, entry: Entry) -> Result<Entry, Rejected> {
+        let entry = match entry {
+            // The node has checked that no other deployment shares the state.
+            Entry::ChangeState { kind, version, edit: StateEdit::Replace(payload), .. }
+                if !self.is_state_separated() =>
+            {
+                Entry::SetCommon { kind, version, payload }
+            }
+            Entry::SetCommon { kind, version, .. }
+                if kind.is_per_deployment()
+                    && version != Entry::HISTORY_VERSION
+                    && self.is_state_separated() =>
+            {
+                return Err(Rejected::Refused(format!(
+                    "this node's version is too old to change the {kind}: upgrade it, or use another node"
+                )));
+            }
+            entry => entry,
+        };
         let features = self.features();
         let required = entry.required_features();
         if !features.includes(required) {

@@ -44,7 +44,8 @@ impl Group {
 
         let local = self.inner.machine.topology();
         let is_newer = local.version > node_topology.version && !local.is_behind(&node_topology);
-        let mut topology = if is_newer { Topology::clone(&local) } else { node_topology };
+        let mut topology =
+            if is_newer { Topology::clone(&local) } else { node_topology.into_log(&local) };
         let terms = replies.values().map(|(_, reply)| reply.term);
         let highest = terms.chain([self.status().term, local.version, topology.version]).max();
         let start = (highest.unwrap_or(0) / GENERATION_STEP + 1) * GENERATION_STEP;

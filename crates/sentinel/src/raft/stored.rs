@@ -3,7 +3,8 @@
 //! ```text
 //! postcard(Topology)  [ 1  postcard(Unmanaged)  [ 2  postcard(indexes) ]  [ 4  postcard(features used, open slots) ]
 //!                       [ 5  postcard(authentication keys) ]  [ 6  postcard(regions) ]
-//!                       [ 7  postcard(the nodes' safety reports) ]  [ 3  the cluster's history ] ]
+//!                       [ 7  postcard(the nodes' safety reports) ]  [ 8  postcard(each deployment's state) ]
+//!                       [ 3  the cluster's history ] ]
 //! ```
 //!
 //! Sections in brackets were added later. Older readers skip them, and a missing section reads as
@@ -12,7 +13,7 @@
 
 use std::io;
 
-use slotward_topology::{Features, SafetyReport, Topology};
+use slotward_topology::{Features, SafetyReport, Sharing, Topology};
 use slotward_types::NodeId;
 
 use super::history::ClusterHistory;
@@ -26,6 +27,7 @@ const TAG_FEATURES: u8 = 4;
 const TAG_AUTH_KEYS: u8 = 5;
 const TAG_REGIONS: u8 = 6;
 const TAG_SAFETY: u8 = 7;
+const TAG_DEPLOYMENTS: u8 = 8;
 /// Tag of the history section, which comes last.
 const TAG_HISTORY: u8 = 3;
 
@@ -56,6 +58,9 @@ pub(super) fn encode(topology: &Topology, history: &ClusterHistory) -> io::Resul
     let reports: Vec<_> = reporters.map(|node| (node.id, node.safety)).collect();
     if !reports.is_empty() {
         bytes.extend(postcard::to_stdvec(&(TAG_SAFETY, reports)).map_err(io::Error::other)?);
+    }
+    if let Sharing::Separate(states) = &topology.sharing {
+        bytes.extend(postcard::to_stdvec(&(TAG_DEPLOYMENTS, states)).map_err(io::Error::other)?);
     }
     bytes.push(TAG_HISTORY);
     bytes.extend(history.encode()?);
@@ -100,6 +105,11 @@ pub(super) fn decode(bytes: &[u8]) -> io::Result<(Topology, Option<ClusterHistor
             topology.nodes.entry(id).and_modify(|node| node.safety = report);
         }
     }
+    if let [TAG_DEPLOYMENTS, section @ ..] = rest {
+        let states;
+        (states, rest) = postcard::take_from_bytes(section).map_err(invalid)?;
+        topology.sharing = Sharing::Separate(states);
+    }
     match rest {
         [] => Ok((topology, None)),
         [TAG_HISTORY, history @ ..] => Ok((topology, ClusterHistory::decode(history)?)),
@@ -109,8 +119,8 @@ pub(super) fn decode(bytes: &[u8]) -> io::Result<(Topology, Option<ClusterHistor
 
 #[cfg(test)]
 mod tests {
-    use slotward_failover::{ClusterEvent, Entry, EventKind};
-    use slotward_topology::{ReleasedGroup, SharedState};
+    use slotward_failover::{ClusterEvent, Entry, EventKind, Proposer, StateEdit};
+    use slotward_topology::{Deployment, ReleasedGroup, SharedState, SharedStateKind};
 
     use super::*;
 
@@ -143,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn the_settings_of_nodes_are_stored() {
+    fn the_settings_of_nodes_and_the_state_of_deployments_are_stored() {
         let mut topology = Topology::default();
         let by = slotward_topology::Member {
             node: NodeId::from_bytes([1; 20]),
@@ -161,13 +171,23 @@ mod tests {
             for_clients: Default::default(),
         };
         let report = SafetyReport { version: 1, needs_sentinels: true, ..SafetyReport::default() };
-        for (index, entry) in
-            (1..).zip([Entry::Register(registration), Entry::ReportSafety { by, report }])
-        {
+        let users = Entry::ChangeState {
+            by: Proposer { member: by, deployment: Deployment::Cluster },
+            kind: SharedStateKind::Users,
+            version: 0,
+            edit: StateEdit::Replace(b"user default on".to_vec()),
+        };
+        for (index, entry) in (1..).zip([
+            Entry::Register(registration),
+            Entry::ReportSafety { by, report },
+            Entry::SeparateState,
+            users,
+        ]) {
             slotward_failover::apply(&mut topology, index, &entry).unwrap();
         }
         let bytes = encode(&topology, &ClusterHistory::default()).unwrap();
         assert_eq!(decode(&bytes).unwrap().0.nodes[&by.node].safety, report);
+        assert_eq!(decode(&bytes).unwrap().0, topology);
     }
 
     #[test]

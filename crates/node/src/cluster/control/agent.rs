@@ -2,6 +2,7 @@
 //! is needed.
 
 mod recovery;
+mod state_changes;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -35,8 +36,8 @@ use super::state_file::StateFile;
 use super::streams::{self, Proposal, Sentinel, Stream};
 use super::takeover::Deposed;
 use super::{
-    ClusterChange, ClusterChangeError, NO_REQUESTER, SentinelGroup, changes, release, replacement,
-    topology_file,
+    ClusterChange, ClusterChangeError, NO_REQUESTER, SentinelGroup, changes, own_state, release,
+    replacement, topology_file,
 };
 use crate::node::Node;
 use crate::node::live::own_shard_settings;
@@ -82,6 +83,8 @@ pub(super) enum Input {
     HasQuorum(oneshot::Sender<bool>),
     /// Proposes an entry without waiting. The outcome shows in the topology.
     Propose(Entry),
+    /// Proposes state that the sentinels lack, until they have accepted or rejected it.
+    Offer(Entry),
     /// Republishes the slot map to the data plane.
     Republish,
     /// The outcome of a change. The client gets its reply once this node has that topology version.
@@ -386,6 +389,7 @@ impl Agent {
                     );
                 });
             }
+            Input::Offer(entry) => self.offer(entry),
             Input::Announce(sentinel_group, published) => {
                 self.announce(sentinel_group.as_ref(), published)
             }
@@ -633,7 +637,12 @@ impl Agent {
         assert!(self.orders.send(order).is_ok(), "the order task outlives the agent");
     }
 
-    fn publish(&mut self, topology: Arc<Topology>) {
+    fn publish(&mut self, mut topology: Arc<Topology>) {
+        let me = self.myself.member;
+        let previous = Arc::clone(&self.accepted_topology.borrow());
+        for entry in own_state::recover(&mut topology, &previous, me) {
+            self.offer(entry);
+        }
         // Queue cluster-wide state before any operation that lets the node serve. A master promoted
         // during a switch between regions must not accept a write before it knows that its region
         // has yielded (rule 17 of docs/internals/cross-region.md).
@@ -641,15 +650,15 @@ impl Agent {
             // Outside cluster mode, these are replicated with the data.
             let is_data = matches!(kind, SharedStateKind::Functions | SharedStateKind::Indexes);
             let is_shared = !is_data || self.node.is_cluster();
-            if is_shared && self.data_plane.update_version(kind, &topology) {
-                self.order(Order::ApplySharedState(kind, topology.shared_state(kind).clone()));
+            if is_shared && let Some(source) = self.data_plane.state(kind).update(&topology, me) {
+                let state = topology.shared_state(kind).clone();
+                self.order(Order::ApplySharedState(kind, source, state));
             }
         }
         self.node.inherit_settings(topology.inherited_settings(self.myself.member.node));
         self.update_log_context(&topology);
-        let previous = self.accepted_topology.send_replace(Arc::clone(&topology));
+        self.accepted_topology.send_replace(Arc::clone(&topology));
         self.keep_for_rollback(previous);
-        let me = self.myself.member;
         let is_registered = topology.nodes.get(&me.node).is_some_and(|node| node.member() == me);
         self.was_registered |= is_registered;
         self.node.cluster.is_registered.store(is_registered, Ordering::Relaxed);
@@ -803,6 +812,11 @@ impl Agent {
         by: String,
         reply_tx: oneshot::Sender<Result<String, ClusterChangeError>>,
     ) {
+        if let ClusterChange::SetCommon { kind, .. } = change
+            && let Err(refusal) = self.check_state_change(kind)
+        {
+            return drop(reply_tx.send(Err(refusal)));
+        }
         let view = changes::ChangeContext {
             node: &self.node,
             topology: self.machine.topology(),

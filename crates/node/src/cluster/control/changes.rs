@@ -3,9 +3,11 @@
 use std::net::ToSocketAddrs;
 use std::sync::Arc;
 
-use slotward_failover::{Entry, FailoverMode, NodeRole};
+use slotward_failover::{Entry, FailoverMode, NodeRole, Proposer, StateEdit};
 use slotward_keyspace::{DbIndex, DbSet};
-use slotward_topology::{Features, Liveness, Member, OpenSlot, Shard, SlotRanges, Topology};
+use slotward_topology::{
+    Deployment, Features, Liveness, Member, OpenSlot, Shard, SlotRanges, Topology,
+};
 use slotward_types::{Epoch, NodeId, Slot};
 
 use super::ClusterChange;
@@ -81,7 +83,11 @@ pub(super) fn plan(ctx: &ChangeContext<'_>, change: ClusterChange) -> Result<Pla
             propose(Entry::SetConfigEpoch { node, epoch: Epoch(epoch) })
         }
         ClusterChange::SetCommon { kind, version, payload } => {
-            propose(Entry::SetCommon { kind, version, payload })
+            // A node that has no topology yet guesses. The sentinels check the deployment.
+            let deployment = ctx.topology.and_then(|topology| topology.deployment_of(node.node));
+            let by =
+                Proposer { member: node, deployment: deployment.unwrap_or(Deployment::Cluster) };
+            propose(Entry::ChangeState { by, kind, version, edit: StateEdit::Replace(payload) })
         }
         ClusterChange::Failover { force, accepts_split_brain } => {
             failover(ctx, force, accepts_split_brain)

@@ -20,6 +20,7 @@ mod lifeline;
 mod local;
 mod orders;
 mod orphans;
+mod own_state;
 mod plane;
 mod proposals;
 mod release;
@@ -60,6 +61,7 @@ pub use join::{EmbeddedSentinel, EmbeddedSentinelConfig, GroupCallback, Sentinel
 pub use join::{SentinelHost, bus_info_reply, meet, on_meet};
 use local::LocalAuthority;
 use orders::DataPlaneControl;
+pub(crate) use own_state::settings_cache_path;
 pub use plane::Control;
 pub use release::leave_sentinels;
 pub use sentinel_group::{SentinelGroup, SentinelHellos};

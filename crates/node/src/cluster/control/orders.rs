@@ -14,9 +14,10 @@ use slotward_types::{Epoch, Millis};
 use tokio::sync::{mpsc, oneshot};
 
 use super::agent::Input;
-use super::{ClusterChangeError, Control, HANDOVER_TIMEOUT, changes, demotion, release};
-use crate::cluster::{control, open_slots, users};
-use crate::execution::{self, blocking, script};
+use super::own_state::{Source, StateTracker};
+use super::{ClusterChangeError, HANDOVER_TIMEOUT, changes, demotion, release};
+use crate::cluster::{control, open_slots};
+use crate::execution::{self, blocking};
 use crate::node::Node;
 use crate::persistence::rollback;
 use crate::replication::FollowOrder;
@@ -51,7 +52,7 @@ pub(super) enum Order {
     /// Undoes [`Order::Stop`]. The next lease ends its pause.
     Resume,
     /// Applies new cluster-wide state.
-    ApplySharedState(SharedStateKind, SharedState),
+    ApplySharedState(SharedStateKind, Source, SharedState),
     /// Writes the keys of a shard that no longer exists to a rollback file.
     SaveAbandonedKeys,
     /// Flushes the data after the node has left its shard, then replies to the client.
@@ -71,19 +72,19 @@ pub(super) struct DataPlaneControl {
     was_master: Cell<bool>,
     /// Whether the sentinels may have sent clients here since this node last followed a master.
     was_advertised: Cell<bool>,
-    /// The last version queued for each kind of cluster-wide state.
-    queued_versions: [Cell<u64>; SharedStateKind::ALL.len()],
+    /// The progress of each kind of cluster-wide state.
+    states: [StateTracker; SharedStateKind::ALL.len()],
 }
 
 impl DataPlaneControl {
     pub(super) fn new(node: Arc<Node>, me: Member) -> Rc<DataPlaneControl> {
         Rc::new(DataPlaneControl {
+            states: SharedStateKind::ALL.map(|kind| StateTracker::new(&node, kind)),
             node,
             me,
             lease: Cell::new(None),
             was_master: Cell::new(false),
             was_advertised: Cell::new(false),
-            queued_versions: Default::default(),
         })
     }
 
@@ -116,20 +117,13 @@ impl DataPlaneControl {
         }
     }
 
-    /// Records the topology's version of `kind`, and returns whether it changed. If so, the caller
-    /// must queue an operation to apply it.
-    pub(super) fn update_version(&self, kind: SharedStateKind, topology: &Topology) -> bool {
-        let version = topology.shared_state(kind).version;
-        self.queued_versions[kind as usize].replace(version) != version
+    pub(super) fn state(&self, kind: SharedStateKind) -> &StateTracker {
+        &self.states[kind as usize]
     }
 
     /// Whether all queued cluster-wide state has been applied.
     pub(super) fn is_shared_state_applied(&self) -> bool {
-        let is_applied = |kind| {
-            super::versions::applied_version(&self.node, kind)
-                == self.queued_versions[kind as usize].get()
-        };
-        SharedStateKind::ALL.into_iter().all(is_applied)
+        self.states.iter().all(|state| state.is_applied(&self.node))
     }
 
     /// Notes whether a topology gives this node's address as a master's. After a restart it still does,
@@ -175,13 +169,13 @@ impl DataPlaneControl {
         self.set_lease(self.lease.get());
     }
 
-    async fn execute(&self, order: Order) -> Option<NodeEvent> {
+    async fn execute(&self, order: Order) -> Option<Input> {
         let node = &self.node;
         let replication = &self.node.replication;
         match order {
             Order::Follow { epoch, master, host, port } => {
                 let order = FollowOrder { epoch, master, identity: self.me, host, port };
-                return self.follow(order).await;
+                return self.follow(order).await.map(Input::Event);
             }
             Order::BecomeMaster { epoch } => {
                 // Clients are sent here by now, and the pause of the halt may have ended.
@@ -204,7 +198,11 @@ impl DataPlaneControl {
                 }
                 node.end_handover(None);
             }
-            Order::ApplySharedState(kind, common) => self.apply_shared_state(kind, common).await,
+            Order::ApplySharedState(kind, source, common) => {
+                if let Some(entry) = self.state(kind).apply(node, source, common).await {
+                    return Some(Input::Offer(entry));
+                }
+            }
             Order::SaveAbandonedKeys => {
                 // The keys stay in memory either way.
                 let slots = slotward_types::Slot::all().collect();
@@ -223,7 +221,7 @@ impl DataPlaneControl {
                     () = interrupt_scripts(node) => {}
                 }
                 replication.stop_replicating(node).await;
-                return Some(NodeEvent::Halted(id));
+                return Some(Input::Event(NodeEvent::Halted(id)));
             }
             Order::Release(released) => self.release(released).await,
             Order::Stop(done) => {
@@ -244,7 +242,7 @@ impl DataPlaneControl {
                 if role_word.is_master() && role_word.epoch() > Epoch(0) {
                     node.cluster.moves.notify(MoveEvent::BecameMaster(role_word.epoch()));
                 }
-                return Some(NodeEvent::Resumed);
+                return Some(Input::Event(NodeEvent::Resumed));
             }
         }
         None
@@ -272,22 +270,6 @@ impl DataPlaneControl {
             return None;
         }
         Some(NodeEvent::HistoryEnded { epoch: before.epoch(), end })
-    }
-
-    /// Applies state that all nodes share.
-    async fn apply_shared_state(&self, kind: SharedStateKind, common: SharedState) {
-        let node = &self.node;
-        match kind {
-            SharedStateKind::Functions => script::install_cluster_functions(node, common).await,
-            SharedStateKind::Users => users::apply_cluster_users(node, common).await,
-            SharedStateKind::Settings => (Control::of(node).apply_settings)(node, common).await,
-            SharedStateKind::Indexes => {
-                let SharedState { version, payload } = common;
-                node.barrier.run(|| node.search.apply_cluster_definitions(version, &payload)).await;
-            }
-            SharedStateKind::Regions => node.apply_regions(&common).await,
-            SharedStateKind::AuthKeys => node.apply_auth_keys(&common),
-        }
     }
 
     /// Flushes the data of a node that has left its shard. A master's keys have no other copy, so
@@ -359,8 +341,8 @@ pub(super) async fn run(
     while let Some(order) = orders.recv().await {
         tracing::debug!(?order, "executing order");
         let is_last = matches!(order, Order::Release(_));
-        let event = data_plane.execute(order).await.map(Input::Event);
-        let input = if is_last { Some(Input::Released) } else { event };
+        let input = data_plane.execute(order).await;
+        let input = if is_last { Some(Input::Released) } else { input };
         if input.is_some_and(|input| inbox.send(input).is_err()) {
             return;
         }

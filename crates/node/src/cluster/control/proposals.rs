@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use slotward_failover::{Entry, Outcome, Rejected};
+use slotward_failover::{Entry, Outcome, Rejected, StateEdit};
 use slotward_resp::known_error::UNKNOWN_OUTCOME;
 use slotward_topology::{SharedState, SharedStateKind};
 use slotward_types::NodeId;
@@ -88,7 +88,9 @@ async fn resolve_lost_reply(
     proposal: Proposal<'_>,
     deadline: Instant,
 ) -> Result<u64, ClusterChangeError> {
-    let Entry::SetCommon { kind, version, payload } = proposal.entry else {
+    let Entry::ChangeState { kind, version, edit: StateEdit::Replace(payload), .. } =
+        proposal.entry
+    else {
         return Err(UNKNOWN_OUTCOME.into());
     };
     loop {
