@@ -84,6 +84,10 @@ async fn propose_locally(
     entry: Entry,
     limit: Duration,
 ) -> Option<wire::ProposeReply> {
+    if matches!(entry, Entry::Register(_)) && group.can_start_separated() {
+        // If this fails, the registration does too, or the periodic check makes up for it.
+        let _result = group.propose(Entry::SeparateState, limit).await;
+    }
     let outcome = match group.propose(entry, limit).await {
         Ok(Ok(version)) => Reply::Applied(version),
         Ok(Err(rejected)) => Reply::Rejected((&rejected).into()),

@@ -118,6 +118,14 @@ impl Group {
         self.inner.machine.topology().is_separated()
     }
 
+    /// Whether the state can be separated without regard to nodes, since none has registered.
+    pub(crate) fn can_start_separated(&self) -> bool {
+        let topology = self.inner.machine.topology();
+        !topology.is_separated()
+            && topology.nodes.is_empty()
+            && self.features().includes(Features::SEPARATE_STATE)
+    }
+
     /// Converts the entry to the form to append to the log.
     ///
     /// # Errors
