@@ -101,7 +101,6 @@ fn rotate(access: &Access, options: &Password) -> anyhow::Result<()> {
     );
     let status = first.text(&["SLOTWARD", "STATUS"]).unwrap_or_default();
     let report: Report = serde_json::from_str(&status).unwrap_or_default();
-    check_other_groups(access, &report, &nodes)?;
     let rotation = Rotation {
         access,
         name: &options.name,
@@ -179,22 +178,6 @@ fn sentinel_addresses(options: &Password, report: &Report, nodes: &[String]) -> 
 fn digest(password: &str) -> String {
     let digest = Sha256::digest(slotward_config::bytes_of(password));
     digest.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
-/// Groups with common sentinels share their users from the first change on. That must not lock out a group's clients.
-fn check_other_groups(access: &Access, report: &Report, nodes: &[String]) -> anyhow::Result<()> {
-    for shard in &report.shards {
-        let master = shard.members.first().map(|node| node.endpoint(access.uses_tls()));
-        let Some(master) = master.filter(|master| !nodes.contains(master)) else { continue };
-        let reply = access.connect(&master).and_then(|mut client| client.call(&["ACL", "WHOAMI"]));
-        ensure!(
-            !matches!(reply, Err(ClientError::ErrorReply(..))),
-            "the group {} has the same sentinels and other credentials, which this change would replace \
-             (docs/operate/security.md)",
-            shard.name
-        );
-    }
-    Ok(())
 }
 
 /// Reads the new password from the terminal or a pipe.

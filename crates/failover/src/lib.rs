@@ -105,7 +105,7 @@ mod plant;
 mod sentinel;
 mod state;
 
-pub use entry::{Change, Entry, PromotionBasis, Registration, Rejected};
+pub use entry::{Change, Entry, PromotionBasis, Proposer, Registration, Rejected, StateEdit};
 pub use history::{ClusterEvent, EventKind, SlotTransfer};
 pub use message::{
     Ack, DiskStatus, FailoverMode, FailoverRequest, Heartbeat, LeaseAck, LeasePing, LinkState,

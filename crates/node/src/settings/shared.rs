@@ -3,7 +3,6 @@
 //! They are stored in the sentinels' log, like users and functions. Each node caches them in its
 //! data directory, so that they apply from startup.
 
-use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -15,7 +14,7 @@ use slotward_node_base::services::clients::Client;
 use slotward_topology::{SharedState, SharedStateKind};
 use tokio::sync::oneshot;
 
-use crate::cluster::control::{self, update_shared_state};
+use crate::cluster::control::{self, settings_cache_path as path, update_shared_state};
 use crate::execution::worker::Worker;
 use crate::node::Node;
 use crate::node::feature::LocalFuture;
@@ -165,11 +164,6 @@ fn apply_shared(worker: &Rc<Worker>, shared: &SharedSettings) {
     if let Err(error) = result {
         tracing::error!("cannot apply the shared settings: {error}");
     }
-}
-
-/// The path of the cached shared settings.
-fn path(settings: &Settings) -> PathBuf {
-    format!("slotward-settings-{}.conf", settings.own_port()).into()
 }
 
 /// Deletes the cached shared settings after `CONFIG REWRITE`, if the node has left its sentinels.

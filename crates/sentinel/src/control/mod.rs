@@ -19,6 +19,7 @@ mod pending_events;
 mod propose;
 mod revocations;
 mod service;
+mod views;
 mod voters;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -33,7 +34,7 @@ use slotward_failover::{
 use slotward_proto::control::{SentinelMessage, Welcome};
 use slotward_proto::{FromSentinel, InvalidMessage};
 use slotward_tasks::{Timer, tick_after};
-use slotward_topology::{Features, Health, ShardId, Timing, Topology};
+use slotward_topology::{Deployment, Features, Health, ShardId, Timing, Topology};
 use slotward_types::{Incarnation, Millis, NodeId};
 use tokio::sync::{broadcast, mpsc, oneshot};
 use tokio::task::JoinSet;
@@ -279,6 +280,7 @@ struct Task {
     /// The open stream of each node.
     streams: BTreeMap<NodeId, Stream>,
     lifelines: lifelines::Lifelines,
+    views: views::Views,
     deltas: DeltaCache,
     handovers: handover::DeferredHandovers,
     effects: Vec<SentinelEffect>,
@@ -298,7 +300,7 @@ struct Task {
 /// Caches the last topology delta, since most nodes are at the same version.
 #[derive(Default)]
 struct DeltaCache {
-    versions: Option<(u64, u64)>,
+    versions: Option<(u64, u64, Option<Deployment>)>,
     message: SentinelMessage,
 }
 
@@ -308,12 +310,14 @@ impl DeltaCache {
         last_sent: Option<&Topology>,
         topology: &Arc<Topology>,
     ) -> SentinelMessage {
-        let Some(last_sent) = last_sent.filter(|last_sent| last_sent.version <= topology.version)
-        else {
+        let is_base = |last_sent: &&Topology| {
+            last_sent.version <= topology.version && last_sent.owner() == topology.owner()
+        };
+        let Some(last_sent) = last_sent.filter(is_base) else {
             let full = ToNode::Topology(Arc::clone(topology));
             return (&FromSentinel::Protocol(full)).into();
         };
-        let versions = Some((last_sent.version, topology.version));
+        let versions = Some((last_sent.version, topology.version, topology.owner()));
         if self.versions != versions {
             self.message = (&FromSentinel::Patch(Box::new(topology.diff_from(last_sent)))).into();
             self.versions = versions;
@@ -344,11 +348,13 @@ pub(crate) async fn run(
         topology,
         log_end: context.group.log_end(),
     };
+    slotward_tasks::spawn(views::separate_state(context.control.clone(), context.group.clone()));
     let now = clock::now();
     let mut task = Task {
         machine: SentinelMachine::new(now, config),
         streams: BTreeMap::new(),
         lifelines: lifelines::Lifelines::default(),
+        views: views::Views::default(),
         deltas: DeltaCache::default(),
         handovers: handover::DeferredHandovers::default(),
         effects: Vec::new(),
@@ -629,6 +635,7 @@ impl Task {
         let Some(stream) = self.streams.get_mut(&node) else { return };
         let message = match message {
             ToNode::Topology(topology) => {
+                let topology = self.views.for_node(topology, node);
                 let last_sent = stream.last_sent.replace(Arc::clone(&topology));
                 self.deltas.message_for(last_sent.as_deref(), &topology)
             }

@@ -446,7 +446,8 @@ fn status_json() {
             "regions",
             "active-active",
             "active-active-v2",
-            "shard-settings"
+            "shard-settings",
+            "separate-state"
           ],
           "group": "00000000000000000000000000000007",
           "leader": "10.0.0.9:26371",
@@ -513,7 +514,8 @@ fn status_json() {
                     "regions",
                     "active-active",
                     "active-active-v2",
-                    "shard-settings"
+                    "shard-settings",
+                    "separate-state"
                   ],
                   "history_epoch": 3,
                   "id": "0101010101010101010101010101010101010101",
@@ -551,7 +553,8 @@ fn status_json() {
                     "regions",
                     "active-active",
                     "active-active-v2",
-                    "shard-settings"
+                    "shard-settings",
+                    "separate-state"
                   ],
                   "history_epoch": 3,
                   "id": "0202020202020202020202020202020202020202",

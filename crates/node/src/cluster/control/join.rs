@@ -7,7 +7,7 @@
 //! ```
 //!
 //! A node without a group joins the peer's; if neither has a group, the peer bootstraps it. A node
-//! that owned its topology first writes its slots, epoch and functions to the group's Raft log.
+//! that owned its topology first writes its slots and epoch to the group's Raft log.
 //!
 //! **Invariant:** a node's authority changes only while `sentinel_group` is locked, and only
 //! after its local state is in the group's log.
@@ -24,7 +24,6 @@ use slotward_failover::Entry;
 use slotward_node_base::platform::clock;
 use slotward_node_base::services::pause::Paused;
 use slotward_resp::{KnownError, known_error};
-use slotward_topology::SharedStateKind;
 use slotward_types::{Epoch, Millis, NodeId};
 use socket2::{Domain, Socket, Type};
 use tokio::sync::{oneshot, watch};
@@ -39,7 +38,6 @@ use super::{
     Authority, ClusterChange, ControlHandle, DIR, NODE_STOPPING, announced_host, registration,
 };
 use crate::cluster::control::Control;
-use crate::execution::script;
 use crate::node::Node;
 
 /// Maximum time to retry a node that is itself joining a group.
@@ -499,11 +497,6 @@ async fn transfer_authority(
     }
     if !slots.is_empty() {
         propose(Entry::AddSlots { node: me, slots }).await.map_err(|refusal| refusal.text)?;
-    }
-    if let Some(payload) = script::stored_functions(node) {
-        // If the cluster already has functions, they take precedence.
-        let kind = SharedStateKind::Functions;
-        let _theirs = propose(Entry::SetCommon { kind, version: 0, payload }).await;
     }
     let result = sentinel_group.persist(node).await;
     result.map_err(|error| format!("ERR cannot save the sentinel list: {error}"))?;

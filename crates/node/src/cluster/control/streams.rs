@@ -272,10 +272,7 @@ impl Sentinel {
         timeout: Duration,
     ) -> Option<(Outcome, u64)> {
         use slotward_proto::control::propose_reply::Outcome as Reply;
-        let bytes = match entry {
-            Entry::SetCommon { payload, .. } => payload.len(),
-            _ => 0,
-        };
+        let bytes = entry.payload_len();
         let channel = if bytes > BULK_THRESHOLD_BYTES { &self.bulk_channel } else { &self.channel };
         let timeout = timeout + Duration::from_secs((bytes / BYTES_PER_SECOND) as u64);
         let mut client = ControlClient::new(channel.clone());
