@@ -53,6 +53,8 @@ def test_switches_lose_only_what_they_report(folder, masters):
         reports = list(east.loss_reports())
         copies = [shutil.copy(report, f"{folder}/copy-{report.name}") for report in reports]
         assert "7 skipped as duplicates" in west.run("rollback", "--replay", *reports, *copies)
+        later = [shutil.copy(report, f"{folder}/later-{report.name}") for report in reports]
+        assert "7 skipped as duplicates" in west.run("rollback", "--replay", *later)
         assert west.call("LRANGE", "list:0", -2, -1) == [b"kept", b"lost"]
 
         wait_equal(west, east)

@@ -31,6 +31,9 @@ use filter::Filter;
 use replay::{Format, Input, Summary};
 use router::Router;
 
+/// The part of a file's name that says that it has a region's lost writes.
+const REGION_REASON: &str = "-region-";
+
 /// The options of `rollback`.
 #[derive(Debug, Clone, Args)]
 pub struct Rollback {
@@ -262,6 +265,7 @@ fn verified_sources<'a>(
     access: &Access,
     names: &'a [String],
     filter: &Filter,
+    mut summary: Summary,
 ) -> anyhow::Result<(Vec<Source<'a>>, Format, Summary)> {
     let sources = names.iter().map(|name| Source::find(access, name));
     let mut sources = sources.collect::<anyhow::Result<Vec<_>>>()?;
@@ -269,7 +273,6 @@ fn verified_sources<'a>(
     let mut locations = BTreeSet::new();
     sources.retain(|source| locations.insert(source.location()));
     let format = Format::from_name(sources[0].name)?;
-    let mut summary = Summary::default();
     ensure!(format == Format::Aof || !filter.has_commands(), "an .rdb file has no commands");
     for source @ Source { name, .. } in &sources {
         ensure!(Format::from_name(name)? == format, "replay .aof and .rdb files separately");
@@ -280,7 +283,8 @@ fn verified_sources<'a>(
 }
 
 fn show_files(access: &Access, options: &Rollback) -> anyhow::Result<()> {
-    let (sources, format, _) = verified_sources(access, &options.show, &options.filter)?;
+    let (sources, format, _) =
+        verified_sources(access, &options.show, &options.filter, Summary::default())?;
     let mut summary = Summary::default();
     for source in &sources {
         replay::show(source.open(access, &options.filter)?, &mut summary)?;
@@ -308,6 +312,53 @@ fn check_first_replay(sources: &[Source<'_>], options: &Rollback) -> anyhow::Res
     Ok(())
 }
 
+/// The other files with a region's lost writes that were replayed before: those on the nodes for a node's
+/// file, and those in the same folder for a local one.
+fn replayed_neighbors(access: &Access, names: &[String]) -> anyhow::Result<BTreeSet<String>> {
+    let mut candidates = BTreeSet::new();
+    let mut named = BTreeSet::new();
+    for name in names.iter().filter(|name| name.contains(REGION_REASON)) {
+        let source = Source::find(access, name)?;
+        let location = source.location();
+        if source.remote.is_some() {
+            let files = Listing::fetch(access)?.files.into_iter();
+            candidates.extend(files.map(|file| Path::new(&file.node).join(file.name)));
+        } else if let Some(folder) = location.parent() {
+            for entry in std::fs::read_dir(folder)? {
+                candidates.insert(entry?.path());
+            }
+        }
+        named.insert(location);
+    }
+    let mut replayed = BTreeSet::new();
+    for path in candidates.difference(&named) {
+        let file_name = path.file_name().unwrap_or_default().to_string_lossy();
+        let name = path.to_string_lossy();
+        if file_name.contains(REGION_REASON)
+            && matches!(Format::from_name(&file_name), Ok(Format::Aof))
+            && Source::find(access, &name)?.replayed_ms().is_some()
+        {
+            replayed.insert(name.into_owned());
+        }
+    }
+    Ok(replayed)
+}
+
+/// Reads the writes of those files, so that a replay skips them. Two masters may have saved the same.
+fn read_replayed(
+    access: &Access,
+    names: &BTreeSet<String>,
+    filter: &Filter,
+) -> anyhow::Result<Summary> {
+    let mut summary = Summary::default();
+    for name in names {
+        replay::check(Source::find(access, name)?.open(access, filter)?, &mut summary).with_context(|| {
+            format!("cannot compare with {name}, which was replayed before: delete it, or add --again")
+        })?;
+    }
+    Ok(summary.into_seen())
+}
+
 /// Fails unless the files fit, or that is accepted. Returns the demand on each cluster or group.
 fn check_memory(
     access: &Access,
@@ -330,15 +381,18 @@ fn check_memory(
 }
 
 fn replay_files(access: &Access, options: &Rollback) -> anyhow::Result<()> {
+    let replayed =
+        if options.again { BTreeSet::new() } else { replayed_neighbors(access, &options.replay)? };
+    let earlier = || read_replayed(access, &replayed, &options.filter);
     let (sources, format, mut summary) =
-        verified_sources(access, &options.replay, &options.filter)?;
+        verified_sources(access, &options.replay, &options.filter, earlier()?)?;
     if format == Format::Aof {
         check_first_replay(&sources, options)?;
     }
     let demands = check_memory(access, &sources, options)?;
     if !options.dry_run {
         let has_effect = format == Format::Rdb || summary.selected > 0;
-        summary = summary.for_replay();
+        summary = summary.for_replay(earlier()?);
         for source in &sources {
             let mut router = Router::new(destination(access, source.remote.as_ref())?)?;
             let input = source.open(access, &options.filter)?;
@@ -349,6 +403,12 @@ fn replay_files(access: &Access, options: &Rollback) -> anyhow::Result<()> {
             replay::replay(input, &mut router, options.replace, &mut summary)?;
         }
         summary.evicted = demands.iter().map(Demand::evicted_keys).sum();
+    }
+    if summary.duplicates > 0 && !replayed.is_empty() {
+        let names = Vec::from_iter(replayed).join(", ");
+        note(&format!(
+            "Writes that an earlier replay of {names} covers are skipped without --again."
+        ));
     }
     print_line(&match options.json {
         true => serde_json::to_string(&summary)?,

@@ -59,7 +59,7 @@ pub(super) struct Summary {
     /// Commands that were part of a slot move, which are not replayed either.
     slot_moves: u64,
     /// Lost writes of a region that an earlier file contains too.
-    duplicates: u64,
+    pub(super) duplicates: u64,
     /// Commands or keys that the filter excludes.
     filtered: u64,
     /// Commands that only record deliveries or trims of a stream, or that have nothing left to do.
@@ -83,9 +83,14 @@ pub(super) struct Summary {
 }
 
 impl Summary {
-    /// An empty summary for the replay that follows this check.
-    pub(super) fn for_replay(self) -> Summary {
-        Summary { deleted: self.deleted, ..Summary::default() }
+    /// An empty summary that takes the writes of the files that this one has read for duplicates.
+    pub(super) fn into_seen(self) -> Summary {
+        Summary { seen: self.seen, ..Summary::default() }
+    }
+
+    /// An empty summary for the replay that follows this check. It skips what `earlier` has seen.
+    pub(super) fn for_replay(self, earlier: Summary) -> Summary {
+        Summary { deleted: self.deleted, ..earlier.into_seen() }
     }
 
     fn add_message(&mut self, text: String) {
