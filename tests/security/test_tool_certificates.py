@@ -80,3 +80,12 @@ def test_doctor_asks_sentinels_for_their_certificates(authority, start_node, fol
         assert sentinel.address in out.partition("expires within a week")[2], out
     finally:
         sentinel.kill()
+
+
+def test_region_port_refuses_the_ca_of_the_clients(authority, tmp_path):
+    certificate, key = authority.issue("region")
+    status, out, err = run_binary("server", "--port", 0, "--dir", tmp_path, "--tls-port", free_port(),
+                                  *authority.server_options(), "--region-port", free_port(),
+                                  "--region-cert-file", certificate, "--region-key-file", key,
+                                  "--region-ca-cert-file", authority.trusted, timeout_s=20)
+    assert status != 0 and "give the regions a CA of their own" in out + err

@@ -40,7 +40,16 @@ pub(super) fn tls(node: &Node) -> anyhow::Result<Arc<Tls>> {
             tracing::warn!("keeping the previous certificates: {error:#}");
             old.clone()
         }),
-        None => load_tls(&node.live.load().settings)?,
+        None => {
+            let settings = &node.live.load().settings;
+            let tls = load_tls(settings)?;
+            ensure!(
+                !slotward_tls::shares_client_ca(settings, &settings.region_ca_cert_file)?,
+                "region-ca-cert-file has a CA of the clients, so any client's certificate could read all data \
+                 without a password: give the regions a CA of their own"
+            );
+            tls
+        }
     };
     *cached = Some((Instant::now(), tls.clone()));
     let expires_at = tls.configs().map_or(0, |configs| configs.expires_at);

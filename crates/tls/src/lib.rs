@@ -30,4 +30,5 @@ pub use rustls::{ClientConfig, ServerConfig};
 pub use session::Session;
 pub use socket::TlsSocket;
 pub use tool::{TlsClient, TlsClientOptions, is_name_mismatch};
+pub use trust::shares_client_ca;
 pub use wire::{Wire, accept, accept_member, connect};

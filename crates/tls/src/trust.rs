@@ -6,6 +6,7 @@
 //! signed by a trusted certificate, and the latter if trusted directly. As in Redis, servers do
 //! not verify host names: they accept any certificate from a trusted CA. Tools can verify them.
 
+use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -18,8 +19,25 @@ use rustls::{
     CertificateError, DigitallySignedStruct, DistinguishedName, Error, PeerMisbehaved,
     RootCertStore, SignatureScheme,
 };
+use slotward_config::Settings;
 
 use crate::certificate::Certificate;
+use crate::config::{TlsError, anchors};
+use crate::{files, suites};
+
+/// Whether a file has a CA whose certificates clients present on the TLS port.
+///
+/// # Errors
+/// If a file cannot be read.
+pub fn shares_client_ca(settings: &Settings, ca_file: &str) -> Result<bool, TlsError> {
+    if settings.tls_port == 0 || settings.tls_auth_clients == "no" {
+        return Ok(false);
+    }
+    let trusted =
+        anchors(&suites::provider(), &settings.tls_ca_cert_file, &settings.tls_ca_cert_dir)?;
+    let others = files::certificates(Path::new(ca_file))?;
+    Ok(trusted.is_some_and(|trusted| others.iter().any(|it| trusted.certificates.contains(it))))
+}
 
 /// The trust anchors.
 #[derive(Debug)]
