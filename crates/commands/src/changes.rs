@@ -58,7 +58,9 @@ impl Changes {
         }
         let mut all = Vec::new();
         for it in list {
-            if absent.remove(&it.key) && it.change != Change::DeletedMissing {
+            let is_missing =
+                matches!(it.change, Change::DeletedMissing | Change::RemovedMissing(_));
+            if absent.remove(&it.key) && !is_missing {
                 all.push(KeyChange { slot: it.slot, key: it.key.clone(), change: Change::Created });
             }
             all.push(it);
@@ -170,6 +172,20 @@ impl Changes {
     #[inline]
     pub(crate) fn removed(&mut self, key: &Key<'_>, kind: Kind, member: &[u8]) {
         self.report(key, || Change::Removed(Name::new(kind, member)));
+    }
+
+    /// A removal has not found all of these members. None of them exists now.
+    pub(crate) fn removed_missing<'m>(
+        &mut self,
+        key: &Key<'_>,
+        kind: Kind,
+        members: impl IntoIterator<Item = &'m [u8]>,
+    ) {
+        if self.are_tracked() {
+            for member in members {
+                self.report(key, || Change::RemovedMissing(Name::new(kind, member)));
+            }
+        }
     }
 
     /// The key's HyperLogLog has grown.

@@ -320,6 +320,9 @@ fn set_expiry(
     };
     if applies {
         apply_expiry(call, &key, at);
+    } else if call.argv.len() == 3 && at <= call.now() {
+        // Without a condition, only a missing key gets here.
+        call.effects.elements.deleted_missing(&key);
     }
     call.reply.integer(i64::from(applies));
     Ok(())

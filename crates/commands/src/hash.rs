@@ -362,6 +362,7 @@ fn hstrlen(call: &mut Call<'_>) -> Result<(), CmdError> {
 fn hdel(call: &mut Call<'_>) -> Result<(), CmdError> {
     let key = call.key_for_members();
     let Some(hash) = call.db.hash_mut(&key)? else {
+        call.effects.elements.removed_missing(&key, ElementKind::Hash, call.argv.from(2).iter());
         call.reply.integer(0);
         return Ok(());
     };
@@ -373,6 +374,9 @@ fn hdel(call: &mut Call<'_>) -> Result<(), CmdError> {
         reported.extend(call.effects.reports_fields().then_some(field));
     }
     let emptied = hash.is_empty();
+    if removed < call.argv.len() - 2 {
+        call.effects.elements.removed_missing(&key, ElementKind::Hash, call.argv.from(2).iter());
+    }
     if removed == 0 {
         call.db.mark_unchanged();
     } else {

@@ -290,6 +290,7 @@ fn hgetdel(call: &mut Call<'_>) -> Result<(), CmdError> {
     call.reply.array(fields.len());
     let Some(hash) = call.db.hash_mut(&key)? else {
         fields.iter().for_each(|_| call.reply.null());
+        call.effects.elements.removed_missing(&key, HASH.element, fields);
         return Ok(());
     };
     let mut changes = Changes::default();
@@ -300,6 +301,8 @@ fn hgetdel(call: &mut Call<'_>) -> Result<(), CmdError> {
         }
         if hash.remove(field) {
             changes.removed.push(field);
+        } else {
+            call.effects.elements.removed_missing(&key, HASH.element, [field]);
         }
     }
 

@@ -240,6 +240,7 @@ fn sadd(call: &mut Call<'_>) -> Result<(), CmdError> {
 fn srem(call: &mut Call<'_>) -> Result<(), CmdError> {
     let key = call.key_for_members();
     let Some(set) = call.db.set_mut(&key)? else {
+        call.effects.elements.removed_missing(&key, ElementKind::Set, call.argv.from(2).iter());
         call.reply.integer(0);
         return Ok(());
     };
@@ -251,6 +252,9 @@ fn srem(call: &mut Call<'_>) -> Result<(), CmdError> {
         .inspect(|member| call.effects.elements.removed(&key, ElementKind::Set, member))
         .count();
     let emptied = set.is_empty();
+    if removed < call.argv.len() - 2 {
+        call.effects.elements.removed_missing(&key, ElementKind::Set, call.argv.from(2).iter());
+    }
     if removed == 0 {
         call.db.mark_unchanged();
     } else {

@@ -528,6 +528,7 @@ fn getdel(call: &mut Call<'_>) -> Result<(), CmdError> {
         call.effects.elements.deleted(&key);
         call.notify(EventClass::GENERIC, "del", key.bytes);
     } else {
+        call.effects.elements.deleted_missing(&key);
         // Only read commands emit this event automatically.
         call.notify(EventClass::KEY_MISS, "keymiss", key.bytes);
     }

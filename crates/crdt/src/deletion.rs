@@ -1,5 +1,5 @@
 //! Records the deletions that need less than a definite tombstone: expiry, eviction, and those of
-//! keys that no other region has seen.
+//! keys that no other region has seen. Also decides which deletions of missing data need one.
 
 use crate::clock::{Timestamp, Vector, Version};
 use crate::element::Element;
@@ -9,9 +9,29 @@ use crate::plant::{Plant, planted};
 use crate::record::{Fill, Record};
 
 impl SlotState {
-    /// Whether a key is missing because of a tentative deletion that may yet be revoked.
-    pub fn is_deleted_tentatively(&self, key: &KeyName) -> bool {
-        self.head(key).expiry.mark.is_some()
+    /// Rule 37: whether a key that is missing here may yet return. A copy would bring what the slot has
+    /// lost, and another region may revoke a tentative deletion.
+    pub fn may_key_return(&self, key: &KeyName) -> bool {
+        (!self.clock.is_confirmed() && !planted(Plant::IgnoresMissingKeys))
+            || self.has_pruned_marks()
+            || self.head(key).expiry.mark.is_some()
+    }
+
+    /// The same for a field or member.
+    pub fn may_member_return(&self, key: &KeyName, name: &Name) -> bool {
+        let expiry = || self.table().member(key, &name.partner()?);
+        !self.clock.is_confirmed() || expiry().is_some_and(|it| it.mark.is_some())
+    }
+
+    /// Whether any key without a record may have been deleted tentatively.
+    pub(crate) fn has_pruned_marks(&self) -> bool {
+        self.pruned_marks.latest() > self.clock.progress.stable
+    }
+
+    /// Whether a key was created after the last delta, so that no other region has any of it.
+    pub(crate) fn is_unsent(&self, key: &KeyName) -> bool {
+        let (head, _) = self.table().key(key);
+        head.created_at.is_some_and(|at| at > self.sent_at || planted(Plant::ForgetsSentKeys))
     }
 
     /// The head of a key that has just been created, if no region can have an earlier value. A slot
@@ -29,8 +49,10 @@ impl SlotState {
 
     /// Rule 28: the records that leave no trace of a key, if it was created after the last delta.
     pub(crate) fn forgotten(&self, key: &KeyName) -> Option<Vec<Record>> {
-        let (head, members) = self.table().key(key);
-        head.created_at.filter(|at| *at > self.sent_at || planted(Plant::ForgetsSentKeys))?;
+        if !self.is_unsent(key) {
+            return None;
+        }
+        let (_, members) = self.table().key(key);
         let members = members.map(|(name, _)| Record::vacant(key, Some(&name)));
         Some(members.chain([Record::vacant(key, None)]).collect())
     }

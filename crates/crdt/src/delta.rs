@@ -77,6 +77,8 @@ pub(crate) struct KeyState {
     pub(crate) cleared: Vector,
     /// See [`Head::definite`].
     pub(crate) definite: Vector,
+    /// In a rebase: see [`Head::deleted_at`].
+    pub(crate) deleted_at: Option<Timestamp>,
     /// In a delta: the number of data elements that the source has, or any number above those here.
     pub(crate) len: usize,
     pub(crate) elements: BTreeMap<Name, Element>,
@@ -115,7 +117,8 @@ impl KeyState {
 
     /// The key's head, without the string and the expiry time.
     pub(crate) fn empty_head(&self) -> Head {
-        Head { cleared: self.cleared, definite: self.definite, fill: self.fill, ..Head::default() }
+        let KeyState { cleared, definite, deleted_at, fill, .. } = *self;
+        Head { cleared, definite, deleted_at, fill, ..Head::default() }
     }
 
     /// Turns the plain members into elements, so that they can be merged one by one.

@@ -438,7 +438,11 @@ impl SlotState {
 
         self.add_partners(store, &key, &head, &mut own.elements);
         own.collect(stable);
-        self.assume_marks(store.kind(&key).is_none(), &mut own, &mut other, sides);
+        if let Some(pruned) = self.pruned_beyond(&sides.other)
+            && store.kind(&key).is_none()
+        {
+            own.assume_key_mark(pruned, &sides.own);
+        }
 
         if has_own_expired {
             own.cleared.insert(out.new_write());

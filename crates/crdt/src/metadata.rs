@@ -14,6 +14,7 @@ use crate::clock::{Clock, RegionSet, Timestamp, Vector};
 use crate::list::Lists;
 use crate::name::KeyName;
 use crate::note::{Note, ProgressGroups};
+use crate::prune::with_last_deletion;
 use crate::record::{Head, Record};
 use crate::recovery::Recovery;
 use crate::shift::Shift;
@@ -34,6 +35,8 @@ pub struct SlotState {
     pub(crate) sent_at: Timestamp,
     /// Covers the tombstones that were [pruned](crate::prune), here or in a region that this one has merged.
     pub(crate) pruned: Vector,
+    /// The part of those that may have been tentative deletions of keys.
+    pub(crate) pruned_marks: Vector,
     /// Covers the records that pruning has looked at.
     pub(crate) swept: Vector,
 }
@@ -46,6 +49,7 @@ impl SlotState {
             lists: Lists::default(),
             sent_at: clock.vector.latest(),
             pruned: Vector::default(),
+            pruned_marks: Vector::default(),
             swept: Vector::default(),
         }
     }
@@ -71,13 +75,23 @@ impl SlotState {
         self.table().bytes() as u64
     }
 
+    /// The slot's share of [`Metadata::held_bytes`].
+    fn held_bytes(&self) -> isize {
+        self.table().held_bytes(self.clock.is_confirmed()) as isize
+    }
+
     pub(crate) fn edit_table(&mut self, edit: impl FnOnce(&mut Table)) {
         edit(Arc::make_mut(self.table.get_or_insert_default()));
         self.table.take_if(|table| table.is_empty());
     }
 
     pub(crate) fn insert(&mut self, records: &[Record]) {
-        self.edit_table(|table| records.iter().for_each(|record| table.insert(record.clone())));
+        let stable = self.clock.progress.stable;
+        self.edit_table(|table| {
+            for record in records {
+                table.insert(with_last_deletion(table, record, stable));
+            }
+        });
     }
 
     fn collect(&mut self, limit: usize) -> usize {
@@ -122,6 +136,7 @@ pub struct Metadata {
     /// A copy of [`Clock::is_confirmed`], which links read with each heartbeat.
     confirmed: Box<[AtomicBool]>,
     bytes: AtomicIsize,
+    held_bytes: AtomicIsize,
     open_slots: AtomicIsize,
 }
 
@@ -139,6 +154,7 @@ impl Metadata {
             revisions: (0..slots).map(|_| AtomicU32::default()).collect(),
             confirmed: (0..slots).map(|_| AtomicBool::default()).collect(),
             bytes: AtomicIsize::new(0),
+            held_bytes: AtomicIsize::new(0),
             open_slots: AtomicIsize::new(0),
         }
     }
@@ -155,6 +171,17 @@ impl Metadata {
     /// An estimate of the memory that records use.
     pub fn bytes(&self) -> u64 {
         self.bytes.load(Ordering::Relaxed).max(0) as u64
+    }
+
+    /// The part of that memory which remembers deletions, and which neither pruning nor eviction frees.
+    pub fn held_bytes(&self) -> u64 {
+        self.held_bytes.load(Ordering::Relaxed).max(0) as u64
+    }
+
+    fn add_held_bytes(&self, growth: isize) {
+        if growth != 0 {
+            self.held_bytes.fetch_add(growth, Ordering::Relaxed);
+        }
     }
 
     pub(crate) fn revision(&self, slot: Slot) -> u32 {
@@ -196,11 +223,15 @@ impl Metadata {
 
     fn edit_clocks(&self, slots: &SlotRanges, mut edit: impl FnMut(Slot, &mut Clock)) {
         for slot in slots.slots() {
-            if let Some(SlotState { clock, .. }) = &mut *self.slots[slot.index()].lock() {
-                let before = (clock.floor, clock.is_confirmed());
+            if let Some(SlotState { clock, table, .. }) = &mut *self.slots[slot.index()].lock() {
+                let was_confirmed = clock.is_confirmed();
+                let before = (clock.floor, was_confirmed);
                 edit(slot, clock);
                 if before != (clock.floor, clock.is_confirmed()) {
                     self.on_recovery_step(slot, clock.is_confirmed());
+                    let table = table.as_deref().unwrap_or(&EMPTY);
+                    let held = |is_confirmed| table.held_bytes(is_confirmed) as isize;
+                    self.add_held_bytes(held(clock.is_confirmed()) - held(was_confirmed));
                 }
             }
         }
@@ -210,7 +241,9 @@ impl Metadata {
         let mut state = self.slots[slot.index()].lock();
         let state = state.as_mut()?;
         let before = state.table().bytes();
+        let held_before = state.held_bytes();
         let result = edit(state);
+        self.add_held_bytes(state.held_bytes() - held_before);
         let growth = state.table().bytes() as isize - before as isize;
         if growth != 0 {
             self.bytes.fetch_add(growth, Ordering::Relaxed);
@@ -223,6 +256,8 @@ impl Metadata {
             |state: &Option<SlotState>| state.as_ref().map_or(0, |it| it.table().bytes() as isize);
         let mut state = self.slots[slot.index()].lock();
         self.bytes.fetch_add(bytes(&new) - bytes(&state), Ordering::Relaxed);
+        let held = |state: &Option<SlotState>| state.as_ref().map_or(0, SlotState::held_bytes);
+        self.add_held_bytes(held(&new) - held(&state));
         let opened = isize::from(new.is_some()) - isize::from(state.is_some());
         self.open_slots.fetch_add(opened, Ordering::Relaxed);
         self.on_recovery_step(slot, new.as_ref().is_some_and(|it| it.clock.is_confirmed()));
@@ -369,7 +404,10 @@ impl Metadata {
                 }
             }
             Note::Pruned(slot, pruned) => {
-                self.edit(*slot, |state| state.pruned.merge(pruned));
+                self.edit(*slot, |state| {
+                    state.pruned.merge(pruned);
+                    state.pruned_marks.merge(pruned);
+                });
             }
             Note::Forget(slots) => {
                 for slot in slots.slots() {

@@ -108,12 +108,16 @@ plants! {
     SendsNoPrunedKeys,
     /// Rule 33: a region does not pass on the deletions that another has pruned.
     HidesPrunedDeletions,
-    /// Rule 33: a pruned deletion is definite.
+    /// Rule 33: a key's pruned deletion is definite.
     PrunesMarks,
     /// Rule 34: a counter's tombstone is pruned while its run may still grow.
     PrunesOpenRuns,
     /// Rule 35: a step ends although a slot was skipped.
     EndsStepEarly,
+    /// Rule 36: the tombstone of a key that a client has deleted is pruned.
+    PrunesDeletions,
+    /// Rule 37: a slot that is not confirmed ignores the deletion of a key that it lacks.
+    IgnoresMissingKeys,
 }
 
 #[cfg(feature = "plants")]

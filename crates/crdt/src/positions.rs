@@ -31,12 +31,17 @@ impl Position {
         Some(Position { stamp, index: u32::from_be_bytes(index.try_into().ok()?) })
     }
 
+    /// The time of its push.
+    pub(crate) fn pushed_at(self) -> Timestamp {
+        Timestamp(self.stamp.unsigned_abs() >> REGION_BITS)
+    }
+
     /// The position that its push would have had with a shifted version.
     pub(crate) fn shifted(self, shift: Shift) -> Position {
         let packed = self.stamp.unsigned_abs();
         let region_bits = packed & ((1 << REGION_BITS) - 1);
         let Ok(region) = RegionId::try_from(region_bits as u8) else { return self };
-        let time = shift.version(Version { time: Timestamp(packed >> REGION_BITS), region }).time;
+        let time = shift.version(Version { time: self.pushed_at(), region }).time;
         let stamp = (time.0 << REGION_BITS | region_bits).cast_signed();
         Position { stamp: if self.stamp < 0 { stamp.wrapping_neg() } else { stamp }, ..self }
     }

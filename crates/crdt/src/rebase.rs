@@ -34,6 +34,8 @@ struct Rebase {
     copied: Vector,
     /// The writes that the slot had after the loss.
     kept: Vector,
+    /// Whether it may have lost stable writes. A deletion among those has left no tombstone.
+    lacks_stable: bool,
     stable: Timestamp,
 }
 
@@ -85,8 +87,12 @@ impl SlotState {
         clock.vector = copy.vector;
         clock.progress.merge(progress);
         clock.resumed = None;
-        let rebase =
-            Rebase { region, delivered, seen, copied, kept, stable: clock.progress.stable };
+        let stable = clock.progress.stable;
+        let lacks_stable = copy.vector.versions().any(|last| {
+            !kept.covers(last)
+                && kept[last.region].max(self.clock.progress.heard[last.region]) < stable
+        });
+        let rebase = Rebase { region, delivered, seen, copied, kept, lacks_stable, stable };
 
         let mut out = Output::new(copy.slot, store, emit, options, clock.next_version(options.now));
         out.keeps_records = false;
@@ -122,6 +128,7 @@ impl Rebase {
         let sides = Sides { own: slot.clock.vector, other: self.copied, prefers_other: true };
         out.begin_key(slot.stream_news(store, &key, &mut state, &sides), &mut state);
         let (head, mut members) = slot.table().key(&key);
+        state.deleted_at = head.last_deletion().filter(|at| *at > self.stable);
         let has_changed = |changed: Vector| changed[self.region] > self.delivered;
         if !has_changed(head.changed()) && !members.any(|(_, element)| has_changed(element.changed))
         {
@@ -145,7 +152,8 @@ impl Rebase {
         let deleted =
             if planted(Plant::RepeatsTentativeDeletions) { head.cleared } else { head.definite };
         let is_deleted = has_changed(deleted);
-        if !is_deleted {
+        // Rule 36: the local key may be one that a client has deleted since the slot's files were written.
+        if !is_deleted && !self.lacks_stable {
             local = self.restore_written(slot, &key, &head, &state, local, out);
         }
 
@@ -174,6 +182,7 @@ impl Rebase {
             let version = out.new_write();
             state.cleared.insert(version);
             state.definite.insert(version);
+            state.deleted_at = head.last_deletion().map(|_| version.time);
             state.elements.retain(|_, element| !element.changed.is_empty());
             for element in state.elements.values_mut() {
                 self.remove_seen(element, version);

@@ -57,6 +57,10 @@ pub(crate) struct Head {
     /// Set if the key had neither a value nor a record before this region's write at that time.
     #[serde(skip)]
     pub(crate) created_at: Option<Timestamp>,
+    /// When a client deleted the key, if it has been written since. `definite` cannot tell that from a
+    /// `SET`. Each node sets this by itself, in [`SlotState::insert`](crate::SlotState).
+    #[serde(skip)]
+    pub(crate) deleted_at: Option<Timestamp>,
 }
 
 /// The fields that a head or an element does not encode. It follows them unless it is empty, and older
@@ -67,12 +71,21 @@ struct Trailer {
     /// Unless all deletions were definite.
     definite: Option<Vector>,
     created_at: Option<Timestamp>,
+    /// It follows the others unless it is `None`, since older records end without it.
+    #[serde(skip)]
+    deleted_at: Option<Timestamp>,
 }
 
 /// Decodes what follows a record's address.
 fn decode_body<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<(Vector, T, Trailer), Error> {
     let ((changed, body), rest) = postcard::take_from_bytes(bytes)?;
-    let trailer = if rest.is_empty() { Trailer::default() } else { postcard::from_bytes(rest)? };
+    if rest.is_empty() {
+        return Ok((changed, body, Trailer::default()));
+    }
+    let (mut trailer, rest) = postcard::take_from_bytes::<Trailer>(rest)?;
+    if !rest.is_empty() {
+        trailer.deleted_at = Some(postcard::from_bytes(rest)?);
+    }
     Ok((changed, body, trailer))
 }
 
@@ -91,7 +104,22 @@ impl Head {
         self.definite.insert(version);
     }
 
+    /// Whether the head has neither a value, a TTL nor the mark of a tentative deletion.
+    pub(crate) fn is_bare(&self) -> bool {
+        self.fill.is_none()
+            && !self.string.exists()
+            && !self.expiry.exists()
+            && self.expiry.mark.is_none()
+    }
+
+    /// When a client last deleted the key, whether or not it has been written since.
+    pub(crate) fn last_deletion(&self) -> Option<Timestamp> {
+        let is_deleted = !self.definite.is_empty() && self.is_bare();
+        is_deleted.then(|| self.definite.latest()).or(self.deleted_at)
+    }
+
     pub(crate) fn collect(&mut self, stable: Timestamp) {
+        self.deleted_at.take_if(|at| *at <= stable);
         self.cleared.collect(stable);
         self.definite.collect(stable);
         self.created_at.take_if(|at| *at <= stable);
@@ -129,6 +157,9 @@ fn encode_body(changed: Vector, body: &impl Serialize, trailer: &Trailer, out: &
     if *trailer != Trailer::default() {
         encode(trailer, out);
     }
+    if let Some(at) = &trailer.deleted_at {
+        encode(at, out);
+    }
 }
 
 fn encode_head(mut head: Head, out: &mut Vec<u8>) {
@@ -136,6 +167,7 @@ fn encode_head(mut head: Head, out: &mut Vec<u8>) {
         mark: head.expiry.mark.take(),
         definite: (head.definite != head.cleared).then_some(head.definite),
         created_at: head.created_at,
+        deleted_at: head.deleted_at,
     };
     encode_body(head.changed(), &head, &trailer, out);
 }
@@ -234,6 +266,15 @@ impl Record {
         self.short().is_some_and(Short::replaces_key)
     }
 
+    /// Whether all of the record is one assignment, as most are. That takes no decoding.
+    pub(crate) fn is_plain_assignment(&self) -> bool {
+        self.short().is_some_and(Short::assigns)
+    }
+
+    pub(crate) fn is_head(&self) -> bool {
+        self.address().2.is_none()
+    }
+
     /// See [`Short::is_superseded_by`].
     pub(crate) fn is_superseded_by(&self, region: RegionId) -> bool {
         self.short().is_some_and(|short| short.is_superseded_by(region))
@@ -292,6 +333,7 @@ impl Record {
         head.expiry.mark = trailer.mark;
         head.definite = trailer.definite.unwrap_or(head.cleared);
         head.created_at = trailer.created_at;
+        head.deleted_at = trailer.deleted_at;
         head
     }
 

@@ -80,6 +80,7 @@ impl Shift {
         let mut head = record.head();
         head.fill.iter_mut().for_each(|fill| fill.version = self.version(fill.version));
         head.created_at.iter_mut().for_each(|at| self.time(at));
+        head.deleted_at.iter_mut().for_each(|at| self.time(at));
         self.vector(&mut head.cleared);
         self.vector(&mut head.definite);
         self.element(&mut head.string);
@@ -93,6 +94,7 @@ impl Shift {
         self.time(&mut clock.floor);
         clock.resumed.iter_mut().for_each(|resumed| self.time(&mut resumed.floor));
         self.vector(&mut state.pruned);
+        self.vector(&mut state.pruned_marks);
         state.lists = state.lists.shifted(self);
         let mut table = Table::default();
         state.table().records().for_each(|record| table.insert(self.record(record)));

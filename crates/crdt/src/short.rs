@@ -68,6 +68,11 @@ impl Short {
         self.flags & all == all
     }
 
+    /// Whether the write has assigned a string, a field or a member.
+    pub(crate) fn assigns(self) -> bool {
+        self.flags & ASSIGNED != 0
+    }
+
     pub(crate) fn changed(self) -> Vector {
         Vector::of(self.version)
     }
@@ -97,6 +102,7 @@ impl Short {
             expiry: self.element(self.flags >> EXPIRY_SHIFT),
             definite: cleared,
             created_at: (self.flags & CREATED != 0).then_some(self.version.time),
+            deleted_at: None,
         }
     }
 

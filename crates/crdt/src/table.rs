@@ -9,6 +9,7 @@ use std::ops::Range;
 use crate::clock::{RegionId, Timestamp, Vector, Version};
 use crate::element::Element;
 use crate::name::{KeyName, Name};
+use crate::prune::Held;
 use crate::record::{Head, Record, TIMESTAMP_BITS, key_hash};
 
 /// The number of records from which trees are used. The simulator must reach both forms.
@@ -49,6 +50,10 @@ pub(crate) struct Table {
     record_bytes: usize,
     /// The number of elements that the records stand for.
     pub(crate) elements: usize,
+    /// The memory of the records that are [`Held::UntilStable`].
+    pub(crate) deletion_bytes: usize,
+    /// That of those that are [`Held::UntilConfirmed`].
+    removal_bytes: usize,
 }
 
 pub(crate) static EMPTY: Table = Table {
@@ -57,6 +62,8 @@ pub(crate) static EMPTY: Table = Table {
     index: BTreeSet::new(),
     record_bytes: 0,
     elements: 0,
+    deletion_bytes: 0,
+    removal_bytes: 0,
 };
 
 impl Table {
@@ -72,6 +79,14 @@ impl Table {
         let array = self.array.capacity() * size_of::<ArrayEntry>();
         let trees = (self.tree.len() + self.index.len()) * TREE_ENTRY_BYTES;
         size_of::<Table>() + array + trees + self.record_bytes
+    }
+
+    /// The share of that memory that pruning cannot free.
+    pub(crate) fn held_bytes(&self, is_confirmed: bool) -> usize {
+        match self.deletion_bytes + if is_confirmed { 0 } else { self.removal_bytes } {
+            0 => 0,
+            held => (self.bytes() as u128 * held as u128 / self.record_bytes as u128) as usize,
+        }
     }
 
     pub(crate) fn records(&self) -> impl Iterator<Item = &Record> {
@@ -108,9 +123,22 @@ impl Table {
             && records.next().is_none_or(|next| !next.has_same_key(head))
     }
 
+    /// Its record at the same address.
+    pub(crate) fn get(&self, record: &Record) -> Option<&Record> {
+        self.records_from(record).next().filter(|own| *own == record)
+    }
+
     /// Whether it has this record, with the same contents.
     pub(crate) fn contains(&self, record: &Record) -> bool {
-        self.records_from(record).next().is_some_and(|own| own.bytes() == record.bytes())
+        self.get(record).is_some_and(|own| own.bytes() == record.bytes())
+    }
+
+    /// The total that a record counts toward, if pruning cannot drop it.
+    fn held_bytes_mut(&mut self, record: &Record) -> Option<&mut usize> {
+        Some(match Held::of(record)? {
+            Held::UntilStable => &mut self.deletion_bytes,
+            Held::UntilConfirmed => &mut self.removal_bytes,
+        })
     }
 
     /// Rules out most keys without building an address to search for.
@@ -147,6 +175,9 @@ impl Table {
         };
         self.record_bytes += allocated_bytes(&record);
         self.elements += elements;
+        if let Some(total) = self.held_bytes_mut(&record) {
+            *total += allocated_bytes(&record);
+        }
         if self.array.len() == ARRAY_MAX {
             for ArrayEntry { record, .. } in std::mem::take(&mut self.array) {
                 self.insert_in_trees(record.changed(), record);
@@ -192,6 +223,9 @@ impl Table {
         let (changed, elements) = record.summary();
         self.record_bytes -= allocated_bytes(record);
         self.elements -= elements;
+        if let Some(total) = self.held_bytes_mut(record) {
+            *total -= allocated_bytes(record);
+        }
         if !self.index.is_empty() {
             for version in changed.versions() {
                 self.index.remove(&(rank(version), Some(record.clone())));
@@ -241,11 +275,12 @@ impl Table {
     /// Returns the number of all.
     pub(crate) fn collect(&mut self, vector: &Vector, stable: Timestamp, limit: usize) -> usize {
         let mut count = 0;
-        for ArrayEntry { record, .. } in self.array.extract_if(.., |it| it.latest <= stable) {
-            self.record_bytes -= allocated_bytes(&record);
-            self.elements -= record.summary().1;
+        let mut array = std::mem::take(&mut self.array);
+        for ArrayEntry { record, .. } in array.extract_if(.., |it| it.latest <= stable) {
+            self.on_removed(&record);
             count += 1;
         }
+        self.array = array;
         for record in self.garbage(vector, stable, limit) {
             if record.changed().latest() <= stable {
                 self.remove(&record);

@@ -12,7 +12,7 @@ use crate::name::{KeyName, Kind, Name};
 use crate::note::Note;
 use crate::patch::{self, Place};
 use crate::positions::{Position, Positions, Span, Splice};
-use crate::record::{Fill, Record};
+use crate::record::{Fill, Head, Record};
 use crate::store::Store;
 
 /// From this number of removals, one tombstone may stand for all. The simulator must reach it.
@@ -29,9 +29,10 @@ pub enum Change {
     Created,
     /// The key was deleted, with all of its elements.
     Deleted,
-    /// A deletion has not found the key. That matters only after a
-    /// [tentative one](SlotState::is_deleted_tentatively), which it makes definite.
+    /// A deletion has not found the key. That matters only if it [may return](SlotState::may_key_return).
     DeletedMissing,
+    /// Likewise for a [field or member](SlotState::may_member_return).
+    RemovedMissing(Name),
     /// The key has expired, or all of its members have.
     Expired,
     /// The key was evicted.
@@ -156,15 +157,24 @@ impl<'a> Writer<'a> {
                     self.push(record);
                 }
             }
-            Change::Deleted | Change::DeletedMissing => self.delete(key, version, true),
-            Change::Expired => {
-                self.delete(key, version, self.state.has_unconfirmed_ttl(key, &Name::EXPIRY));
+            Change::Deleted | Change::DeletedMissing => {
+                if self.state.has_pruned_marks() || !self.forget(key) {
+                    self.replace(None, key, version);
+                }
             }
-            Change::Evicted => self.delete(key, version, self.state.has_unconfirmed_writes(key)),
+            Change::Expired => {
+                self.expire(key, version, self.state.has_unconfirmed_ttl(key, &Name::EXPIRY));
+            }
+            Change::Evicted => self.expire(key, version, self.state.has_unconfirmed_writes(key)),
             Change::MemberExpired(name) => self.expire_member(key, name, version),
             Change::Replaced => self.replace(Some(self.store), key, version),
             Change::Removed(name) if name.kind.is_data() => self.removed.push(name.clone()),
-            Change::Removed(name) => self.remove(key, name, version),
+            Change::Removed(name) if *name == Name::EXPIRY => {
+                if self.state.has_pruned_marks() || !self.forget(key) {
+                    self.remove(key, name, version);
+                }
+            }
+            Change::Removed(name) | Change::RemovedMissing(name) => self.remove(key, name, version),
             Change::Assigned(name, precedence) => self.assign(key, name, version, *precedence),
             Change::Incremented(name, old) => self.increment(key, name, old.clone(), version),
             Change::Patched { bits, creates } => self.patch(key, bits, *creates, version),
@@ -191,12 +201,32 @@ impl<'a> Writer<'a> {
         }
     }
 
-    fn delete(&mut self, key: &KeyName, version: Version, is_definite: bool) {
-        let records = match self.state.forgotten(key) {
-            Some(records) => records,
-            None if is_definite => return self.replace(None, key, version),
-            None => self.state.deleted_tentatively(key, version),
-        };
+    /// Drops all records of a key that is gone, if rule 28 allows it. Returns whether it does.
+    fn forget(&mut self, key: &KeyName) -> bool {
+        let Some(records) = self.state.forgotten(key) else { return false };
+        self.removed.clear();
+        self.delete(key, records);
+        true
+    }
+
+    /// Records an expiry or an eviction.
+    fn expire(&mut self, key: &KeyName, version: Version, is_definite: bool) {
+        if self.forget(key) {
+            return;
+        }
+        if !is_definite {
+            return self.delete(key, self.state.deleted_tentatively(key, version));
+        }
+        let mut records = Vec::new();
+        let mut head = self.state.replace(None, key, version, &mut records);
+        // This mark revokes nothing. It tells pruning that no client has asked for the deletion.
+        head.expiry.changed.insert(version);
+        head.expiry.mark = Some(Box::new(self.state.clock.vector));
+        records.push(Record::of_head(key, head));
+        self.delete(key, records);
+    }
+
+    fn delete(&mut self, key: &KeyName, records: Vec<Record>) {
         self.state.insert(&records);
         self.records.extend(records);
         self.clear_positions(key);
@@ -204,6 +234,8 @@ impl<'a> Writer<'a> {
 
     fn expire_member(&mut self, key: &KeyName, name: &Name, version: Version) {
         let expiry = name.partner().filter(|expiry| !self.state.has_unconfirmed_ttl(key, expiry));
+        // A mark cannot be pruned, and is of no use if no region could restore the member.
+        let expiry = expiry.filter(|_| !self.state.is_unsent(key));
         let Some(expiry) = expiry else { return self.remove(key, name, version) };
         let seen = self.state.clock.vector;
         self.push(self.state.edited(key, name, |element| element.remove_tentatively(version)));
@@ -307,7 +339,8 @@ impl<'a> Writer<'a> {
             }
         }
         let start = self.records.len();
-        self.state.replace(new.zip(kind), key, version, &mut self.records);
+        let head = self.state.replace(new.zip(kind), key, version, &mut self.records);
+        self.records.push(Record::of_head(key, head));
         self.state.insert(&self.records[start..]);
         if kind == Some(Kind::List) {
             let len = self.store.count(key, usize::MAX);
@@ -368,14 +401,15 @@ impl SlotState {
         Record::of_member(key, name, element)
     }
 
-    /// Deletes a key, and assigns the elements that it has in `new`, with their type.
+    /// Deletes a key, and assigns the elements that it has in `new`, with their type. Returns the head, and
+    /// adds the other records to `out`.
     fn replace(
         &self,
         new: Option<(&dyn Store, Kind)>,
         key: &KeyName,
         version: Version,
         out: &mut Vec<Record>,
-    ) {
+    ) -> Head {
         let stable = self.clock.progress.stable;
         // The key's tombstone stands for all elements. Only counters keep their own (rule 5).
         let clear = |kind: Kind, element: &mut Element| {
@@ -414,7 +448,11 @@ impl SlotState {
             } else {
                 head.fill = Some(Fill { version, len: store.count(key, FILL_COUNT_LIMIT) });
             }
+        } else {
+            // The tombstone must outlast a later creation and its expiry, which rule 28 would not.
+            head.created_at = None;
+            head.deleted_at = None;
         }
-        out.push(Record::of_head(key, head));
+        head
     }
 }

@@ -321,6 +321,9 @@ fn del(call: &mut Call<'_>) -> Result<(), CmdError> {
     let key = call.key(1);
     let is_replayed = is_replayed(call);
     let Some(document) = find(&mut call.db, &key)? else {
+        if is_root(text) {
+            call.effects.elements.deleted_missing(&key);
+        }
         call.reply.integer(0);
         return Ok(());
     };

@@ -132,6 +132,9 @@ fn delex(call: &mut Call<'_>) -> Result<(), CmdError> {
     let key = call.key(1);
     // As in Redis, a missing key returns 0 before the condition is validated.
     if matches!(call.argv.len(), 2 | 4) && !call.db.exists(&key) {
+        if call.argv.len() == 2 {
+            call.effects.elements.deleted_missing(&key);
+        }
         call.reply.integer(0);
         return Ok(());
     }

@@ -192,6 +192,11 @@ pub(super) fn zrem(call: &mut Call<'_>) -> Result<(), CmdError> {
     let argv = call.argv;
     let key = call.key_for_members();
     let Some(set) = call.db.zset_mut(&key)? else {
+        call.effects.elements.removed_missing(
+            &key,
+            ElementKind::SortedSet,
+            call.argv.from(2).iter(),
+        );
         call.reply.integer(0);
         return Ok(());
     };
@@ -202,6 +207,13 @@ pub(super) fn zrem(call: &mut Call<'_>) -> Result<(), CmdError> {
         .inspect(|member| call.effects.elements.removed(&key, ElementKind::SortedSet, member))
         .count();
     let emptied = set.is_empty();
+    if removed < call.argv.len() - 2 {
+        call.effects.elements.removed_missing(
+            &key,
+            ElementKind::SortedSet,
+            call.argv.from(2).iter(),
+        );
+    }
     if removed > 0 {
         call.effects.add_changes(removed as u64);
         call.notify(EventClass::ZSET, "zrem", key.bytes);

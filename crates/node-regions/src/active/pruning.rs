@@ -37,27 +37,30 @@ enum Scope {
 impl Session {
     pub(super) async fn keep_pruning(&self) {
         let active = &self.node.regions.active;
-        // What the last sweep has left is the metadata of data that exists.
+        // What the last sweep has left is the metadata of data that exists, and the held tombstones.
         let mut left = 0;
         let mut swept_at = Instant::now();
         loop {
+            active.peak_data_bytes.fetch_max(self.node.keyspace.memory_used(), Ordering::Relaxed);
             let is_needed = active.has_v3() && self.node.is_cut_off();
             let part = self.node.metadata_allowance() / PARTS;
             let bytes = active.metadata_bytes();
             left = if is_needed { left.min(bytes) } else { 0 };
+            // No key is evicted for held tombstones. Writes are refused before they exceed the allowance.
+            let kept = || self.metadata().held_bytes().clamp(KEPT_PARTS * part, PARTS * part);
             let is_outdated = left > KEPT_PARTS * part && swept_at.elapsed() > DISPLACING_INTERVAL;
             if is_outdated || (is_needed && bytes > left.max(KEPT_PARTS * part) + part) {
                 let _turn = self.pruning.lock().await;
                 left = self.sweep(Scope::Received).await;
                 // Tombstones must not displace data, even for a region that has only just fallen behind.
-                if left > KEPT_PARTS * part {
+                if left > kept() {
                     left = self.sweep(Scope::All).await;
                 }
                 swept_at = Instant::now();
             }
             // Only a sweep frees what an eviction leaves behind. A cache that evicted for metadata as it
             // grows would therefore evict everything.
-            active.displacing.store(left.saturating_sub(KEPT_PARTS * part), Ordering::Relaxed);
+            active.displacing.store(left.saturating_sub(kept()), Ordering::Relaxed);
             sleep(if is_needed && bytes > part { POLL_INTERVAL } else { HEARTBEAT_INTERVAL }).await;
         }
     }

@@ -1,6 +1,10 @@
 //! The part of a command's execution that only an active region needs.
 
-use slotward_commands::{CmdError, Expiration, KeyspaceStore, unmergeable_error};
+use std::sync::atomic::Ordering;
+
+use slotward_commands::{
+    Access, CmdError, Command, Expiration, Group, KeyspaceStore, unmergeable_error,
+};
 use slotward_crdt::{Change, SlotState};
 use slotward_keyspace::{Db, DbEvent, DbEvents, DbIndex, ExpiryPolicy, Locked};
 use slotward_node_base::services::regions::reads::ReadKey;
@@ -12,6 +16,9 @@ use crate::execution::call::Exec;
 use crate::execution::context::ExecutionContext;
 use crate::execution::pipeline::{Check, Origin, Request, Stop};
 use crate::node::Node;
+
+const TOO_MANY_DELETIONS: &str = "OOM no room is left to remember deletions for an unreachable region. \
+    Restore its link, or remove it with 'slotward cluster leave --region NAME --force'.";
 
 /// A view of the locked slots that includes expired keys.
 fn stored_keys<'a>(
@@ -25,7 +32,7 @@ fn stored_keys<'a>(
 }
 
 impl ExecutionContext<'_> {
-    /// Refuses a write that regions cannot merge, by name.
+    /// Refuses a write that regions cannot merge, by name, or that this one could not remember.
     #[inline(always)]
     pub(super) fn check_mergeable(
         &self,
@@ -50,7 +57,33 @@ impl ExecutionContext<'_> {
         }
         let registry = self.node.commands.registry();
         let name = || registry.full_name(request.id).replace('|', " ").to_uppercase();
-        registry.command(request.id).merge.check(self.admission.has_merge_v2, name)
+        let command = registry.command(request.id);
+        command.merge.check(self.admission.has_merge_v2, name)?;
+        // What has begun to write must finish.
+        let may_refuse = match origin {
+            Origin::InTransaction | Origin::Unblocked => false,
+            Origin::Script(caller) => !caller.has_written,
+            _ => true,
+        };
+        if self.admission.is_cut_off
+            && may_refuse
+            && self
+                .node
+                .holds_too_many_deletions(&self.admission.live, || self.holds_tombstone(command))
+        {
+            return Err(CmdError::text(TOO_MANY_DELETIONS));
+        }
+        Ok(())
+    }
+
+    /// Whether a command usually leaves a tombstone that cannot be pruned.
+    fn holds_tombstone(&self, command: &Command) -> bool {
+        let is_held = match command.group {
+            Group::Generic | Group::String => true,
+            Group::List | Group::Stream => false,
+            _ => self.node.regions.active.unconfirmed.load(Ordering::Relaxed) > 0,
+        };
+        is_held && command.keys.iter().any(|spec| spec.access.contains(Access::DELETE))
     }
 
     /// Whether `redis.set_repl` may keep a write out of the log. Other regions get it in any case,
@@ -126,10 +159,13 @@ impl ExecutionContext<'_> {
         let mut changes = self.effects.elements.finish();
         // A key that this command has found expired is about to be deleted tentatively.
         changes.retain(|it| {
-            let is_revocable = |state: &SlotState| state.is_deleted_tentatively(&it.key);
-            it.change != Change::DeletedMissing
+            let may_return = |state: &SlotState| match &it.change {
+                Change::RemovedMissing(name) => state.may_member_return(&it.key, name),
+                _ => state.may_key_return(&it.key),
+            };
+            !matches!(it.change, Change::DeletedMissing | Change::RemovedMissing(_))
                 || !expired.is_empty()
-                || node.regions.active.metadata().read(it.slot, is_revocable) == Some(true)
+                || node.regions.active.metadata().read(it.slot, may_return) != Some(false)
         });
         if changes.is_empty() && expired.is_empty() {
             return;

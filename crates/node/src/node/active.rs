@@ -24,6 +24,8 @@ use super::live::LiveSettings;
 /// Metadata may always use this much beyond `maxmemory`, or this fraction of it.
 const METADATA_BYTES_MIN: u64 = 32 << 20;
 const METADATA_DIVISOR: u64 = 4;
+/// The part of the allowance that remains for other writes once deletions are refused.
+const RESERVE_DIVISOR: u64 = 8;
 /// The TTLs of a slot that is not confirmed may be stale, or its host's clock wrong. Its keys expire in
 /// the background only after this time, or if their metadata piles up. A copy takes that back (rule 26).
 const UNCONFIRMED_EXPIRY_DELAY_MS: i64 = 60_000;
@@ -289,6 +291,29 @@ impl Node {
         let maxmemory = self.live.load().maxmemory;
         let data = if maxmemory > 0 { maxmemory } else { self.keyspace.memory_used() };
         METADATA_BYTES_MIN.max(data / METADATA_DIVISOR)
+    }
+
+    /// Whether a write must be refused because the tombstones that cannot be pruned fill their room.
+    /// Deletions are refused first. Other writes can leave such tombstones too, but seldom do.
+    pub(crate) fn holds_too_many_deletions(
+        &self,
+        live: &LiveSettings,
+        is_deletion: impl FnOnce() -> bool,
+    ) -> bool {
+        let active = &self.regions.active;
+        let held = active.metadata().held_bytes();
+        if held <= METADATA_BYTES_MIN - METADATA_BYTES_MIN / RESERVE_DIVISOR || !active.has_v3() {
+            return false;
+        }
+        // They may also take the place of data, except in a cache, which would evict for them.
+        let spare = match live.maxmemory {
+            0 => active.peak_data_bytes.load(Ordering::Relaxed),
+            _ if live.eviction_policy.is_some() => 0,
+            limit => (limit + active.displacing_bytes()).saturating_sub(self.memory_counted()),
+        };
+        let allowance = self.metadata_allowance();
+        let reserve = if is_deletion() { allowance / RESERVE_DIVISOR } else { 0 };
+        held + reserve > allowance + spare
     }
 
     /// Whether writes must be refused because eviction cannot make room for more metadata. Before merge

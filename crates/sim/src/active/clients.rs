@@ -97,8 +97,10 @@ impl Transaction<'_> {
         self.data().kind(&self.key)
     }
 
-    fn delete(&mut self) {
-        self.run(&[Change::Deleted], &[(None, Action::Remove)]);
+    fn delete(&mut self, changes: &[Change]) {
+        self.run(changes, &[(None, Action::Remove)]);
+        let knowledge = Rc::make_mut(&mut self.world.shards[self.region].knowledge);
+        knowledge.note_deletion(&self.world.writes, &self.key);
     }
 
     /// Expires or evicts a key, or expires one of its members.
@@ -140,8 +142,11 @@ impl Transaction<'_> {
     /// `DEL` of a key that does not exist.
     fn delete_missing(&mut self) {
         let metadata = &self.world.shards[self.region].metadata;
-        if metadata.read(SLOT, |state| state.is_deleted_tentatively(&self.key)) == Some(true) {
-            self.run(&[Change::DeletedMissing], &[(None, Action::Remove)]);
+        if metadata.read(SLOT, |state| state.may_key_return(&self.key)) == Some(true) {
+            self.delete(&[Change::DeletedMissing]);
+        } else if metadata.clock(SLOT).is_some_and(|clock| !clock.is_confirmed()) {
+            // Rule 37: the specification has it in any case.
+            self.delete(&[]);
         }
     }
 
@@ -202,7 +207,7 @@ impl World {
         }
         match command {
             0 => transaction.replace(new_kind, expiry),
-            1 if kind.is_some() => transaction.delete(),
+            1 if kind.is_some() => transaction.delete(&[Change::Deleted]),
             1 => transaction.delete_missing(),
             2 if kind.is_some() => transaction.assign(Name::EXPIRY, expiry, Precedence::Latest),
             _ => {
@@ -272,7 +277,7 @@ impl World {
                 }
             }
             let mut transaction = self.begin(region, key);
-            transaction.delete();
+            transaction.delete(&[Change::Deleted]);
             transaction.commit();
         }
         Ok(())

@@ -248,7 +248,7 @@ impl World {
         let age = self.random.one_of(&[0, 0, 50]);
         let until = Timestamp::at(UnixMillis(self.time_in(region).0 - age));
         let shard = &mut self.shards[region];
-        // A rebase does not repeat pruned deletions, which the specification has no place for.
+        // A rebase does not repeat a pruned expiry or eviction, which the specification has no place for.
         let clock = shard.clock();
         if clock.is_blank() || (!clock.is_confirmed() && shard.has_lost_data) {
             return;

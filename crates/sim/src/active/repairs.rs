@@ -37,6 +37,9 @@ pub(super) fn restore(
     if !has_tentative_removal(writes, theirs, key) || !has_written {
         return Err("data was restored without a reason".to_owned());
     }
+    if live.iter().any(|id| theirs.deleted.contains(*id)) {
+        return Err("a key was restored although a client had deleted it".to_owned());
+    }
     let values = own.values(writes);
     for name in BTreeSet::from_iter(live.into_iter().filter_map(|id| writes[id].name.clone())) {
         let value = values[&(key.clone(), name.clone())];

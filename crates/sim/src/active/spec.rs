@@ -82,8 +82,10 @@ pub(super) struct Knowledge {
     pub(super) repeated: BTreeMap<usize, Version>,
     /// The writes that the region has removed tentatively.
     revocable: Vec<usize>,
-    /// Whether some removals no longer have tombstones. Those may count as tentative (rule 33).
+    /// Whether some removals no longer have tombstones.
     pub(super) is_pruned: bool,
+    /// The writes that had reached the region when one of its own clients deleted their key.
+    pub(super) deleted: WriteSet,
 }
 
 impl Knowledge {
@@ -121,6 +123,15 @@ impl Knowledge {
         }
         self.known.insert(writes.len());
         writes.push(write);
+    }
+
+    /// Rule 36: no region that hears of the deletion from here may restore what it has seen.
+    pub(super) fn note_deletion(&mut self, writes: &[Write], key: &KeyName) {
+        for (id, write) in writes.iter().enumerate() {
+            if write.key == *key && self.known.contains(id) {
+                self.deleted.insert(id);
+            }
+        }
     }
 
     /// Rule 26: takes back the tentative removals of writes that still count in a copy.

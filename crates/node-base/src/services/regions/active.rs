@@ -50,8 +50,10 @@ pub struct ActiveState {
     pub messages_dropped: AtomicU64,
     /// The keys that the other regions must not take for unused.
     pub reads: Reads,
-    /// The metadata that exceeds its allowance even without tombstones, in bytes.
+    /// The metadata that exceeds its allowance even after pruning, in bytes.
     pub displacing: AtomicU64,
+    /// The most data that the node has had as a master.
+    pub peak_data_bytes: AtomicU64,
 }
 
 impl ActiveState {
