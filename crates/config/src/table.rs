@@ -89,7 +89,7 @@ settings! {
     timeout: u64 = "timeout", "0" => row(Int(0, INT));
     /// Seconds between TCP keepalive probes; 0 disables them.
     tcp_keepalive: u32 = "tcp-keepalive", "300" => row(Int(0, INT));
-    /// Accept only local clients if there is no password and `bind` is at its default.
+    /// Without a password, accept only local clients. A sentinel still answers queries from other hosts.
     protected_mode: bool = "protected-mode", "yes" => row(Bool);
     /// Source address for outgoing connections.
     bind_source_addr: String = "bind-source-addr", "" => row(Text).per_node();
@@ -315,8 +315,7 @@ settings! {
     loadmodule: Lines = "loadmodule", "" => row(Kind::Lines).at_start();
 
     // Memory.
-    /// Memory limit, in bytes or as a percentage of the container's or machine's memory. With 0, only a
-    /// [container](../operate/memory.md#containers) limits it.
+    /// Memory limit, in bytes or as a percentage of the container's or machine's memory. With 0, only a [container](../operate/memory.md#containers) limits it.
     maxmemory: BytesOrPercent = "maxmemory", "0" => row(MemoryLimit);
     /// Defragment when resident memory exceeds `maxmemory`, even without `activedefrag`.
     maxmemory_defrag: bool = "maxmemory-defrag", "yes" => row(Bool);

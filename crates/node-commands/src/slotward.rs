@@ -286,8 +286,8 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
             subcommand(
                 "export",
                 3,
-                "Returns the commands that recreate the indexes or the shared settings, without secrets.",
-                &[Arg::string("indexes|settings")],
+                "Returns the identity for backups, or the commands that recreate the indexes or shared settings.",
+                &[Arg::string("indexes|settings|identity")],
             ),
             Handler::Immediate(super::backup::export),
         ),
