@@ -16,7 +16,6 @@ use slotward_topology::{OpenSlot, SlotMap, SlotMarker, SlotRanges};
 use slotward_types::Slot;
 
 use crate::node::Node;
-use crate::persistence::saves;
 use crate::state::open_slots::{OpenSlotState, Origin};
 
 /// A key that `MIGRATE` is sending. It counts as present even if a client deletes it: `ASK` would
@@ -84,7 +83,7 @@ pub(crate) fn publish(node: &Node, map: &Arc<SlotMap>) {
             && node.replication.is_following()
             && node.live.load().settings.slot_migration_save
         {
-            saves::request(node);
+            node.request_save();
         }
     }
     slots.retain(|slot, (open, origin)| {

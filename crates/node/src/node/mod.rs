@@ -518,6 +518,13 @@ impl Node {
         }
     }
 
+    /// Has the changes so far saved without waiting for a save point, if the node relies on snapshots.
+    pub(crate) fn request_save(&self) {
+        if self.persistence.aof.is_off() && !self.live.load().settings.save.is_empty() {
+            self.persistence.saves.request(self.stats.changes());
+        }
+    }
+
     /// Publishes the settings after a change.
     pub(crate) fn publish_settings(&self, config: &Config) {
         let machine = self.live.load().machine.clone();

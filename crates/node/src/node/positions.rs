@@ -20,7 +20,6 @@ use slotward_types::{ReplOffset, Slot, slot_of};
 
 use super::log_chunks;
 use crate::node::Node;
-use crate::persistence::saves;
 
 /// The size at which a block is completed.
 const BLOCK_BYTES: usize = 240 << 10;
@@ -58,7 +57,7 @@ fn count(counter: &mut Counter, node: &Node, unit: &Unit<'_>, slot: Option<Slot>
         let stops = record == Record::Stop;
         // This record ends a copy from the primary region, on a master and on its replicas.
         if matches!(record, Record::Set(_)) && node.regions.gate().mode() == Mode::Follower {
-            saves::request(node);
+            node.request_save();
         }
         counter.positions.apply(record);
         counter.end = unit.end;

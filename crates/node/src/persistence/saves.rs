@@ -80,7 +80,7 @@ pub async fn begin(node: &Arc<Node>) -> Result<oneshot::Receiver<Result<(), Stri
 }
 
 /// Like [`begin`], but first waits for the background save of a `FLUSHALL`, and briefly for that
-/// of a [`request`]. Clients do not expect either.
+/// of [`Node::request_save`]. Clients do not expect either.
 pub async fn begin_for_client(
     node: &Arc<Node>,
 ) -> Result<oneshot::Receiver<Result<(), String>>, SaveRefused> {
@@ -94,13 +94,6 @@ pub async fn begin_for_client(
         tokio::time::sleep(CANCEL_POLL_INTERVAL).await;
     }
     begin(node).await
-}
-
-/// Has the changes so far saved without waiting for a save point, if the node relies on snapshots.
-pub(crate) fn request(node: &Node) {
-    if node.persistence.aof.is_off() && !node.live.load().settings.save.is_empty() {
-        node.persistence.saves.request(node.stats.changes());
-    }
 }
 
 fn on_failed(node: &Node, error: &SaveError) {

@@ -197,7 +197,7 @@ async fn save_meanwhile(node: &Node) -> Infallible {
         if node.persistence.saves.pending_request() != Some(node.stats.changes()) {
             node.persistence.saves.stop();
         }
-        saves::request(node);
+        node.request_save();
     }
     std::future::pending().await
 }
