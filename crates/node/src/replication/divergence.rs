@@ -58,11 +58,17 @@ pub(super) async fn save(node: &Arc<Node>, master: Resume) -> anyhow::Result<()>
     if has_keys { rollback::save_data_set(node, &label).await } else { Ok(()) }
 }
 
-/// Like [`save`], for a replica without sentinels. Its master is behind it if that has restarted
-/// without its latest data, which may then exist only here.
-pub(super) async fn save_if_ahead(node: &Arc<Node>, master: ReplOffset) -> anyhow::Result<()> {
+/// Like [`save`], for a replica without sentinels. Its master may have restarted without its latest
+/// data, which then exists only here. `is_returning` is whether the keys came from this address.
+pub(super) async fn save_unmanaged(
+    node: &Arc<Node>,
+    master: Resume,
+    is_returning: bool,
+) -> anyhow::Result<()> {
     let local = node.replication.log.resume_position();
-    if local.next <= master || node.keyspace.total_keys() == 0 {
+    // Offsets alone do not tell: a crash can lose the replica's, and the master's may overtake it.
+    let may_have_more = local.next > master.next || (is_returning && local.id != master.id);
+    if !may_have_more || node.keyspace.total_keys() == 0 {
         return Ok(());
     }
     let settings = node.live.load().settings.clone();

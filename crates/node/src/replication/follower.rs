@@ -117,7 +117,7 @@ pub(super) struct Follower {
     pub(super) node: Arc<Node>,
     pub(super) target: Arc<ReplicationTarget>,
     /// The data have come from this target.
-    has_followed: Cell<bool>,
+    pub(super) has_followed: Cell<bool>,
     /// The running full sync has dropped the old data.
     pub(super) has_dropped_data: Cell<bool>,
     /// The last full sync has all of its snapshot in a file, and no longer needs the master.

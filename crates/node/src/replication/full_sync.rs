@@ -26,7 +26,6 @@ use super::load_plan::{LoadPlan, OldData};
 use super::wire::Wire;
 use super::{KEEPALIVE, divergence};
 use crate::persistence::load::LoadError;
-use crate::persistence::saves;
 use crate::state::master_link::LinkPhase;
 
 /// Maximum RDB chunks queued for the loader.
@@ -58,7 +57,11 @@ impl Follower {
             let saving = divergence::save(node, Resume { id, next: offset });
             self.with_keepalive(wire, saving).await?.map_err(LinkError::Rollback)?;
         } else {
-            let saving = divergence::save_if_ahead(node, offset);
+            let saving = divergence::save_unmanaged(
+                node,
+                Resume { id, next: offset },
+                self.has_followed.get(),
+            );
             self.with_keepalive(wire, saving).await?.map_err(LinkError::Rollback)?;
         }
         let choosing = LoadPlan::choose(node, self.has_spool_failed.take());
@@ -209,7 +212,7 @@ impl Follower {
                 // Functions and index definitions are replaced too, so there is always a change.
                 self.worker.stats.changes.add(keys.max(1));
                 if keys > 0 || had_keys {
-                    saves::request(node);
+                    node.request_save();
                 }
                 let installed = parts.install(node);
                 node.replace_positions(loaded.positions.as_ref(), || {

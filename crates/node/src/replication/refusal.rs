@@ -16,8 +16,9 @@ pub enum Refusal {
     /// It may hold the only copy of the data that this master has started without.
     #[error(
         "ERR the master has started without its data files, and a sync would erase the replica's \
-         keys. Restart the master with its volume, or promote the replica. To discard the keys, \
-         send the replica REPLICAOF NO ONE and then REPLICAOF host port"
+         keys. Restart the master with its volume, or promote the replica. If the master has the \
+         right data now, as after a restore, send the replica REPLICAOF NO ONE and then \
+         REPLICAOF host port"
     )]
     MissingFiles,
 }
