@@ -70,6 +70,8 @@ impl Group {
             generation = topology.generation(),
             "rebuilding the group from the topology of the nodes"
         );
+        // The status shows the new term only later. Until then, the old leader would learn it from a reply.
+        self.record_term(start);
         self.raft().install_full_snapshot(vote, snapshot).await.map_err(internal)?;
         let mut status = self.watch();
         let elected = status.wait_for(|status| status.is_leader && status.term > start);
