@@ -103,7 +103,6 @@ def test_a_group_name_that_is_used_again_has_the_users_of_its_new_master(group, 
     manage(first)
     first.call("ACL", "SETUSER", "intern", "on")
     release(first)
-    first.stop()
     manage(second)
     second.call("ACL", "SETUSER", "clerk", "on")
     assert users(second) == {"clerk"}
@@ -111,6 +110,7 @@ def test_a_group_name_that_is_used_again_has_the_users_of_its_new_master(group, 
     manage(second)
     replica = group.add_node("--shard-name", "shop", *SECRET).start()
     eventually(lambda: users(replica) == {"clerk"}, "the master's users")
+    assert first.call("ROLE")[0] == "master"
 
 
 @pytest.mark.parametrize("way", ["forgotten", "reset", "never joined"])

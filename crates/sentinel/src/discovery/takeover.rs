@@ -96,9 +96,11 @@ impl Discovery {
             backoff: CLAIM_BACKOFF,
         };
         let mut recalls = Recalls::default();
-        while let Some(current) =
-            self.watched.adoptable().into_iter().find(|other| other.name == monitor.name)
-        {
+        // Between two passes, `REMOVE` and `MONITOR` may give the name to another server.
+        let is_same = |other: &Monitor| {
+            (&other.name, &other.host, other.port) == (&monitor.name, &monitor.host, monitor.port)
+        };
+        while let Some(current) = self.watched.adoptable().into_iter().find(is_same) {
             let monitor =
                 Monitor { user: current.user, password: current.password, ..monitor.clone() };
             let Some(view) = self.control.view().await else { return };
