@@ -2,6 +2,7 @@
 
 import concurrent.futures
 import json
+import shutil
 import pathlib
 import random
 import shutil
@@ -42,8 +43,19 @@ def test_servers_that_share_a_store_keep_their_own_backups(start_node, tmp_path)
     tool(*restore, "--name", "orders-1")
     back_up(tmp_path, cache, "cache-3", "--keep", 1)
     assert names(tmp_path) == {"orders-1", "cache-3"}
-    back_up(tmp_path, cache, "cache-4", "--keep", 1, "--adopt")
-    assert names(tmp_path) == {"cache-4"}
+    back_up(tmp_path, start_node(), "payroll-1")
+    assert "no complete backup named typo" in back_up(tmp_path, cache, "cache-4", "--adopt", "typo", status=1)
+    back_up(tmp_path, cache, "cache-4", "--keep", 1, "--adopt", "orders-1")
+    assert names(tmp_path) == {"payroll-1", "cache-4"}
+
+
+def test_a_copy_of_a_data_directory_is_another_server(start_node, tmp_path):
+    node = start_node()
+    back_up(tmp_path, node, "original")
+    node.stop()
+    shutil.copytree(node.folder.rename(f"{node.folder}.original"), node.folder)
+    back_up(tmp_path, node.start(), "copy", "--keep", 1)
+    assert names(tmp_path) == {"original", "copy"}
 
 
 def test_a_promoted_replica_owns_only_the_backups_from_before(start_node, tmp_path):

@@ -1,8 +1,10 @@
 //! Commands that `slotward backup` uses in addition to replication.
 
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
+use std::time::UNIX_EPOCH;
 
 use parking_lot::Mutex;
 use slotward_commands::CmdError;
@@ -16,7 +18,7 @@ use slotward_topology::SharedStateKind;
 use slotward_types::Millis;
 
 /// Marks this node's backups. It belongs to the data directory and the port, so a server that starts
-/// from a restored or copied snapshot has another one.
+/// from a restored snapshot or a copied directory has another one.
 static BACKUP_ID: OnceLock<u128> = OnceLock::new();
 static WRITE_LOCK: Mutex<()> = Mutex::new(());
 
@@ -85,8 +87,16 @@ fn id_path(node: &Node) -> PathBuf {
     format!("slotward-backup-id-{}", node.live.load().settings.own_port()).into()
 }
 
+/// Tells the data directory, which is the working directory, from its copies.
+fn directory_mark() -> String {
+    let Ok(directory) = std::fs::metadata(".") else { return String::new() };
+    let created = directory.created().ok().and_then(|at| at.duration_since(UNIX_EPOCH).ok());
+    format!(" {} {}", directory.ino(), created.unwrap_or_default().as_nanos())
+}
+
 fn store_id(path: &Path, id: &str) {
     let _guard = WRITE_LOCK.lock();
+    let id = format!("{id}{}", directory_mark());
     if std::fs::read(path).is_ok_and(|stored| stored == id.as_bytes()) {
         return;
     }
@@ -125,7 +135,8 @@ fn store_backup_time(node: &Node) {
 /// Loads the persisted time of the last backup, and the ID that it was taken under.
 pub fn load_backup_time(node: &Node) {
     let id = std::fs::read_to_string(id_path(node)).unwrap_or_default();
-    if let Ok(id) = u128::from_str_radix(&id, 16) {
+    if let Some(Ok(id)) = id.strip_suffix(&directory_mark()).map(|id| u128::from_str_radix(id, 16))
+    {
         BACKUP_ID.get_or_init(|| id);
     }
     let text = std::fs::read_to_string(path(node)).unwrap_or_default();

@@ -130,6 +130,7 @@ pub(crate) async fn restore(
         None => {
             let options = restore.to_time.iter().map(|time| format!("--to-time={time}"));
             let backup = cluster.resource["spec"]["restore"]["name"].as_str();
+            let backup = backup.filter(|name| !name.is_empty());
             let options = options.chain(backup.map(|name| format!("--name={name}")));
             api.apply(
                 JOB,
@@ -144,16 +145,13 @@ pub(crate) async fn restore(
     Ok(Some(format!("restore: {state}")))
 }
 
-/// These are not options, because the image may be of a version that would reject them.
+/// The flag is not an option, because the image may be of a version that would reject it.
 fn variables(cluster: &Cluster, tool: &str) -> Vec<Value> {
-    let spec = &cluster.resource["spec"];
-    let flags = [
-        ("BACKUP_ALLOW_PLAINTEXT", spec[tool]["allowPlaintext"] == true),
-        ("BACKUP_ADOPT", tool == "backup" && spec["restore"]["replacesSource"] == true),
-    ];
-    let set = flags.into_iter().filter(|(_, is_set)| *is_set).map(|(name, _)| (name, "true"));
-    let all = [("HOME", "/tmp")].into_iter().chain(set);
-    all.map(|(name, value)| json!({"name": name, "value": value})).collect()
+    let mut variables = vec![json!({"name": "HOME", "value": "/tmp"})];
+    if cluster.resource["spec"][tool]["allowPlaintext"] == true {
+        variables.push(json!({"name": "BACKUP_ALLOW_PLAINTEXT", "value": "true"}));
+    }
+    variables
 }
 
 fn job(

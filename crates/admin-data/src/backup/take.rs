@@ -58,9 +58,9 @@ pub struct Options {
     /// duration (36h, 14d, 8w)
     #[arg(long, value_name = "COUNT|TIME")]
     keep: Option<Retention>,
-    /// Treat all backups in the store as this deployment's, such as those of one that it replaces
-    #[arg(long, env = "BACKUP_ADOPT")]
-    adopt: bool,
+    /// Treat this backup, and the older ones of its deployment, as this deployment's own
+    #[arg(long, value_name = "NAME")]
+    adopt: Option<String>,
     /// Only list the backups that --keep would remove; take none
     #[arg(long, requires = "keep")]
     dry_run: bool,
@@ -98,8 +98,16 @@ impl Options {
 
     /// The checksums of the manifests that `--adopt` applies to.
     fn adopted(&self, store: &dyn Store) -> anyhow::Result<BTreeSet<String>> {
-        let backups = if self.adopt { catalog::backups(store)?.0 } else { Vec::new() };
-        Ok(backups.into_iter().map(|backup| backup.manifest.checksum).collect())
+        let Some(name) = &self.adopt else { return Ok(BTreeSet::new()) };
+        let backups = catalog::backups(store)?.0;
+        let from_named = backups.iter().skip_while(|backup| backup.name != *name);
+        let mut manifests = from_named.map(|backup| &backup.manifest);
+        let Some(named) = manifests.next() else {
+            anyhow::bail!("--adopt: the store has no complete backup named {name}");
+        };
+        let mut lineage = origin::Lineage::new(named, origin::Evidence::Address);
+        let adopted = manifests.filter(|older| lineage.admit(older)).chain([named]);
+        Ok(adopted.map(|manifest| manifest.checksum.clone()).collect())
     }
 }
 

@@ -292,7 +292,7 @@ spec:
                       description: The point in time to restore, such as 2026-11-21T10:00:00Z. It needs a continuous backup.
                       type: string
                       pattern: "^([0-9]{4}-[0-9]{2}-[0-9]{2}[Tt][0-9:]{8}.*)?$"
-                    name: {type: string, minLength: 1, description: "The backup, if the store has those of several deployments."}
+                    name: {type: string, description: "The backup, if the store has those of several deployments."}
                     allowPlaintext: {type: boolean, description: Allows an unencrypted copy of an encrypted cluster.}
                     replacesSource:
                       description: Allows backup.store to be the same store. Set it only if the source no longer runs.

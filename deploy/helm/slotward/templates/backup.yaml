@@ -13,9 +13,6 @@
 {{- else if and (include "slotward.encryption" $) (not .recipients) }}
 {{- fail "\n\nThe nodes encrypt their files, and the backups would be plaintext. Set backup.recipients to a list of public keys from age-keygen, or accept that with backup.allowPlaintext=true." }}
 {{- end }}
-{{- if $.Values.restore.replacesSource }}
-{{- $words = append $words "--adopt" }}
-{{- end }}
 apiVersion: batch/v1
 kind: CronJob
 metadata:
