@@ -233,6 +233,17 @@ def test_a_snapshot_that_was_replaced_beside_a_closed_aof_stops_the_start(start_
     assert node.start().call("KEYS", "*") == ["newer"]
 
 
+def test_an_old_snapshot_that_is_moved_beside_a_closed_aof_is_kept(start_node):
+    node = start_node(*AOF)
+    node.call("SET", "older", 1)
+    node.stop()
+    path = put_later_snapshot(node, start_node)
+    os.utime(path, (0, 0))
+    snapshot = path.read_bytes()
+    node.start().stop()
+    assert [path.read_bytes() for path in node.folder.glob("dump.rdb.unloaded-*")] == [snapshot]
+
+
 def test_a_snapshot_that_may_be_newer_than_the_aof_is_kept(start_node):
     node = start_node(*AOF)
     node.call("SET", "older", 1)

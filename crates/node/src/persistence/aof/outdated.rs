@@ -174,7 +174,7 @@ pub(super) fn is_superseded_by_snapshot(node: &Node, settings: &Settings) -> any
     // Loading reports an unreadable AOF.
     let Ok(Some(aof)) = fingerprint(settings) else { return Ok(false) };
     let Some(label) = label_for(settings, &aof) else {
-        protect_later_snapshot(settings, &aof)?;
+        protect_foreign_snapshot(settings, &aof)?;
         return Ok(false);
     };
     let Settings { dbfilename, appenddirname, .. } = settings;
@@ -209,28 +209,29 @@ pub(crate) async fn note_snapshot(node: &Node) {
 
 /// Protects a snapshot that Redis, an older version or an operator has put beside the AOF. They
 /// leave no sign other than the files' times.
-fn protect_later_snapshot(settings: &Settings, aof: &Fingerprint) -> anyhow::Result<()> {
+fn protect_foreign_snapshot(settings: &Settings, aof: &Fingerprint) -> anyhow::Result<()> {
     let modified = |path: &PathBuf| fs::metadata(path).and_then(|file| file.modified()).ok();
     let written_at = aof.paths.iter().chain([&manifest_path(settings)]).filter_map(modified).max();
-    if modified(&snapshot_path(settings)) <= written_at {
-        return Ok(());
-    }
+    let saved_at = modified(&snapshot_path(settings));
+    let is_later = saved_at > written_at;
     let Some(line) = snapshot_line(settings) else { return Ok(()) };
     let Settings { dir, dbfilename, appenddirname, .. } = settings;
     match aof.trailer().find(|line| line.starts_with(SAVED_PREFIX.as_bytes())) {
         Some(saved) if saved == line.as_bytes() => {}
-        Some(_) => bail!(
+        Some(_) if is_later => bail!(
             "{dbfilename} was replaced after the AOF in {appenddirname} was closed, and may be \
              newer. Move the one that you do not want out of {dir}"
         ),
-        // Redis also saves a later snapshot, with the same data, whenever it shuts down.
-        None => {
+        // The node has saved it since that shutdown.
+        Some(_) if saved_at == modified(&manifest_path(settings)) => {}
+        None if !is_later => {}
+        // `mv` keeps an old backup's time. Redis saves a later snapshot whenever it shuts down.
+        Some(_) | None => {
             let kept = loading::keep_copy(Path::new(dir), dbfilename, "unloaded")
                 .with_context(|| format!("cannot keep {dbfilename} under another name"))?;
             tracing::warn!(
-                "{dbfilename} was saved after the last write to the AOF, which is loaded. The \
-                 snapshot is kept as {kept}. If it was saved with appendonly no, it is newer: \
-                 start from it without {appenddirname}"
+                "{dbfilename} may differ from the AOF, which is loaded. The snapshot is kept as \
+                 {kept}. If it has the data that you want, start from it without {appenddirname}"
             );
         }
     }
