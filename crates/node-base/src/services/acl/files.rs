@@ -53,6 +53,19 @@ pub(super) fn load_declared(registry: &Registry, settings: &Settings) -> anyhow:
         .context("Error loading the users of the configuration")
 }
 
+/// Whether a node has written the files that declare these users: a line is spelled exactly as in
+/// `canonical`, the same users as an ACL file. People write passwords, and leave out the defaults.
+pub(super) fn is_generated(settings: &Settings, canonical: &str) -> bool {
+    let canonical: std::collections::BTreeSet<&str> = canonical.lines().collect();
+    if !settings.aclfile.is_empty() {
+        let text = text_of(&fs::read(&settings.aclfile).unwrap_or_default());
+        return text.lines().any(|line| canonical.contains(line));
+    }
+    let mut lines =
+        settings.user.bytes().map(|words| format!("user {}", text_of(&words.join(&b' '))));
+    lines.any(|line| canonical.contains(line.as_str()))
+}
+
 /// Points out `user` lines that lack `on`, which is easily forgotten.
 pub(super) fn log_disabled(users: &Users) {
     for (name, _) in users.iter().filter(|(_, user)| !user.is_enabled()) {

@@ -157,7 +157,7 @@ impl Acl {
         let pending_password =
             cached.as_ref().and_then(|_| requirepass::PendingPassword::read(settings));
         let mut users = files::load_declared(registry, settings)?;
-        let mut declared = DeclaredUsers::new(&users);
+        let mut declared = DeclaredUsers::new(settings, &users);
         if let Some(mut cached) = cached {
             pending_password.iter().for_each(|pending| pending.apply(registry, &mut cached));
             declared.find_edits(registry, settings, &users, external_password.is_some(), &cached);
@@ -171,6 +171,7 @@ impl Acl {
                 files::log_disabled(&users);
             }
         }
+        declared.note_author(settings);
         let accounts: BTreeMap<Box<[u8]>, Arc<Account>> = users
             .into_iter()
             .map(|(name, user)| (name.clone(), Account::new(&name, user)))
