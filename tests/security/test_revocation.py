@@ -104,3 +104,49 @@ def test_the_sentinels_end_a_shared_password(tmp_path):
         assert accepted(absent) == [] and accepts(absent, "default", "third")
     finally:
         group.kill()
+
+
+def test_old_and_repeated_edits_undo_no_command(group):
+    template = "user app on >one ~* +@all\nuser contractor on >a ~* +@all\n"
+
+    def deploy(node, text):
+        (node.folder / "conf").write_text(text)
+        restart(node)
+        group.wait_settled()
+        # Follows any change that the restart has proposed.
+        node.call("ACL", "SETUSER", "billing", "on")
+
+    for node in group.nodes:
+        (node.folder / "conf").write_text(template)
+        node.command.insert(2, str(node.folder / "conf"))
+    first, second = group.start().nodes
+    group.wait_settled()
+    first.call("ACL", "SETUSER", "billing", "on", ">b", "+ping")
+    first.call("ACL", "DELUSER", "contractor")
+    first.call("CONFIG", "REWRITE")
+    restart(first)
+    group.wait_settled()
+
+    edited = template.replace(">one", ">two").replace("+@all", "+@all -flushall")
+    deploy(first, edited)
+    eventually(lambda: accepts(second, "app", "two"), "the edit")
+    assert second.call("ACL", "USERS") == ["app", "billing", "default"] and accepts(second, "billing", "b")
+
+    second.call("ACL", "SETUSER", "app", "resetpass", ">three", "-keys")
+    expected = second.call("ACL", "LIST")
+    deploy(second, edited)
+    assert second.call("ACL", "LIST") == expected
+
+
+def test_a_rotation_reaches_the_sentinels_that_log_in_to_the_nodes(start_node, tmp_path):
+    node = start_node(*passwords("old"))
+    node.client_options["password"] = "old"
+    port, conf = harness.free_port(), tmp_path / "sentinel.conf"
+    conf.write_text(f"port {port}\nsentinel monitor shop {harness.HOST} {node.port} 1\nsentinel auth-pass shop old\n")
+    sentinel = harness.Process([harness.BINARY, "sentinel", conf, "--bind", harness.HOST], port, tmp_path / "sentinel")
+    with contextlib.ExitStack() as stack:
+        stack.callback(sentinel.start().kill)
+        eventually(lambda: "cmd=slotward|recall" in node.call("CLIENT", "LIST"), "the adoption")
+        status, _, err = run_binary("cluster", "password", "--new-pass", "new", "--pass", "old", "-u", node.address)
+        assert status == 0, err
+        assert "auth-pass shop new" in conf.read_text().replace('"', "")

@@ -124,18 +124,10 @@ fn rotate(access: &Access, options: &Password) -> anyhow::Result<()> {
     let rotate_sentinels =
         || rotation.rotate_sentinels(&sentinels, &options.sentinels, &shared, options.end_old);
     if !options.end_old {
-        if report.has_sentinels()
-            && report.slots_assigned == 0
-            && options.sentinels.addresses().is_empty()
-        {
-            rotation.progress.note(
-                "If the sentinels log in as this user, update their auth-pass with --sentinels",
-            );
-        }
         for failure in rotate_sentinels() {
             rotation.progress.note(&format!("Warning: the sentinel {failure} is unchanged"));
         }
-        return rotation.begin(&nodes, &options.sentinels);
+        return rotation.begin(&nodes, &options.sentinels, &sentinels);
     }
     let down = report.sentinels.iter().filter(|one| one.down).map(|one| &one.address);
     for address in report.dead_nodes().map(|node| &node.address).chain(down) {
@@ -215,15 +207,20 @@ struct Rotation<'c> {
 }
 
 impl Rotation<'_> {
-    fn begin(&self, nodes: &[String], sentinels: &SentinelOptions) -> anyhow::Result<()> {
+    fn begin(
+        &self,
+        nodes: &[String],
+        options: &SentinelOptions,
+        sentinels: &BTreeSet<String>,
+    ) -> anyhow::Result<()> {
         // A user without a password accepts the new one already, and will accept nothing else.
         let is_first = self.is_nopass(&mut self.access.connect_any()?.0)?;
         if is_first {
-            self.update_logins(nodes, sentinels)?;
+            self.update_logins(nodes, options, sentinels)?;
             self.add_password(nodes)?;
         } else {
             self.add_password(nodes)?;
-            self.update_logins(nodes, sentinels)?;
+            self.update_logins(nodes, options, sentinels)?;
         }
         for node in nodes {
             self.save_files(node, &mut self.access.connect(node)?);
@@ -256,7 +253,12 @@ impl Rotation<'_> {
     }
 
     /// Switches nodes and sentinels that authenticate as this user to the new password.
-    fn update_logins(&self, nodes: &[String], sentinels: &SentinelOptions) -> anyhow::Result<()> {
+    fn update_logins(
+        &self,
+        nodes: &[String],
+        options: &SentinelOptions,
+        sentinels: &BTreeSet<String>,
+    ) -> anyhow::Result<()> {
         for node in nodes {
             let mut client = self.access.connect(node)?;
             if master_user(&mut client)? == self.name {
@@ -274,7 +276,11 @@ impl Rotation<'_> {
             }
         }
         // Sentinels do not log in to the nodes of a cluster.
-        if self.access.nodes().is_ok() { Ok(()) } else { self.update_sentinels(nodes, sentinels) }
+        if self.access.nodes().is_ok() {
+            Ok(())
+        } else {
+            self.update_auth_pass(nodes, options, sentinels)
+        }
     }
 
     /// Waits for the sentinels' gRPC ports to require authentication, which follows shortly after
@@ -406,39 +412,6 @@ impl Rotation<'_> {
                 ));
             }
         }
-    }
-
-    /// Updates the credentials of sentinels that monitor these nodes in Redis Sentinel mode.
-    fn update_sentinels(&self, nodes: &[String], options: &SentinelOptions) -> anyhow::Result<()> {
-        for sentinel in options.addresses() {
-            let mut client = options.connect(self.access, sentinel)?;
-            let masters = client.call(&["SENTINEL", "MASTERS"])?;
-            for master in masters.as_array().unwrap_or_default() {
-                let value = |name: &str| {
-                    let mut pairs = master.as_array()?.chunks_exact(2);
-                    pairs.find(|pair| pair[0].as_str() == Some(name))?[1].as_str()
-                };
-                let (Some(name), Some(host), Some(port)) =
-                    (value("name"), value("ip"), value("port"))
-                else {
-                    continue;
-                };
-                if nodes.contains(&format!("{host}:{port}")) {
-                    client.call(&[
-                        "SENTINEL",
-                        "SET",
-                        name,
-                        "auth-pass",
-                        self.new_password,
-                        "auth-user",
-                        self.name,
-                    ])?;
-                    self.progress
-                        .note(&format!("{sentinel} logs in at {name} with the new password"));
-                }
-            }
-        }
-        Ok(())
     }
 }
 

@@ -76,6 +76,68 @@ impl Rotation<'_> {
         failures
     }
 
+    /// Switches the sentinels that log in to the nodes as this user to the new password. With the old
+    /// one, they could neither recall nor invite a node that has lost its directory.
+    pub(super) fn update_auth_pass(
+        &self,
+        nodes: &[String],
+        options: &SentinelOptions,
+        addresses: &BTreeSet<String>,
+    ) -> anyhow::Result<()> {
+        let named = options.addresses();
+        if !named.is_empty() {
+            return named
+                .iter()
+                .try_for_each(|address| self.set_auth_pass(nodes, options, address));
+        }
+        if !nodes.iter().any(|node| self.has_sentinel_session(node)) {
+            return Ok(());
+        }
+        for address in addresses {
+            if let Err(error) = self.set_auth_pass(nodes, options, address) {
+                self.progress.note(&format!(
+                    "Warning: the sentinel {address} still logs in with the old password \
+                     ({error:#}). Repeat this command with --sentinels and --sentinel-pass"
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether a sentinel is logged in to the node as this user. No sentinel reveals its `auth-user`.
+    fn has_sentinel_session(&self, node: &str) -> bool {
+        let Ok(mut client) = self.access.connect(node) else { return false };
+        let user = format!(" user={} ", self.name);
+        let list = client.text(&["CLIENT", "LIST"]).unwrap_or_default();
+        list.lines().any(|line| line.contains(&user) && line.contains(" cmd=slotward|recall "))
+    }
+
+    fn set_auth_pass(
+        &self,
+        nodes: &[String],
+        options: &SentinelOptions,
+        sentinel: &str,
+    ) -> anyhow::Result<()> {
+        let mut client = options.connect(self.access, sentinel)?;
+        let masters = client.call(&["SENTINEL", "MASTERS"])?;
+        for master in masters.as_array().unwrap_or_default() {
+            let value = |name: &str| {
+                let mut pairs = master.as_array()?.chunks_exact(2);
+                pairs.find(|pair| pair[0].as_str() == Some(name))?[1].as_str()
+            };
+            let (Some(name), Some(host), Some(port)) = (value("name"), value("ip"), value("port"))
+            else {
+                continue;
+            };
+            if nodes.contains(&format!("{host}:{port}")) {
+                let login = ["auth-pass", self.new_password, "auth-user", self.name];
+                client.call(&[&["SENTINEL", "SET", name], &login[..]].concat())?;
+                self.progress.note(&format!("{sentinel} logs in at {name} with the new password"));
+            }
+        }
+        Ok(())
+    }
+
     fn open_sentinel<'a>(
         &self,
         options: &SentinelOptions,
