@@ -28,7 +28,10 @@ def servers() -> list[int]:
 
 def start(unit: str) -> None:
     """Starts the unit's command, and waits until it is ready, as systemd does with `Type=notify`."""
-    (arguments,) = re.findall(r"^ExecStart=\S+ (.*)", (UNITS / f"{unit}.service").read_text(), re.M)
+    text = (UNITS / f"{unit}.service").read_text()
+    (arguments,) = re.findall(r"^ExecStart=\S+ (.*)", text, re.M)
+    (state,) = re.findall(r"^StateDirectory=(.*)", text, re.M)
+    pathlib.Path("/var/lib", state).mkdir(exist_ok=True)
     name = f"slotward-{os.getpid()}"
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as ready, LOG.open("ab") as log:
         ready.bind(f"\0{name}")
