@@ -2,7 +2,6 @@
 
 import concurrent.futures
 import json
-import shutil
 import pathlib
 import random
 import shutil

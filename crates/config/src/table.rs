@@ -315,7 +315,7 @@ settings! {
     loadmodule: Lines = "loadmodule", "" => row(Kind::Lines).at_start();
 
     // Memory.
-    /// Memory limit, in bytes or as a percentage of the container's or machine's memory. With 0, only a [container](../operate/memory.md#containers) limits it.
+    /// Memory limit, in bytes or as a percentage of the available memory. With 0, only a container's.
     maxmemory: BytesOrPercent = "maxmemory", "0" => row(MemoryLimit);
     /// Defragment when resident memory exceeds `maxmemory`, even without `activedefrag`.
     maxmemory_defrag: bool = "maxmemory-defrag", "yes" => row(Bool);
@@ -472,7 +472,7 @@ settings! {
     search_timeout: u64 = "search-timeout", "500" => row(Int(0, MAX));
     /// Whether a query that times out returns partial results or fails.
     search_on_timeout: &'static str = "search-on-timeout", "fail" => row(Choice(&["return", "fail"]));
-    /// Whether queries may return partial results during an index build, or at a limit on patterns or memory.
+    /// Whether queries may return partial results during an index build, or at a pattern or memory limit.
     search_partial_results: bool = "search-partial-results", "no" => row(Bool);
     /// Milliseconds that a query waits for an index build before it fails.
     search_indexing_timeout: u64 = "search-indexing-timeout", "10000" => row(Int(0, MAX));
@@ -489,7 +489,7 @@ settings! {
     search_max_search_results: usize = "search-max-search-results", "1000000" => row(Int(0, MAX));
     /// Maximum number of rows that `FT.AGGREGATE` returns; 2147483648 or more is unlimited.
     search_max_aggregate_results: usize = "search-max-aggregate-results", "2147483648" => row(Int(0, MAX));
-    /// Maximum number of terms or tags that a pattern such as `re*` may match. A query that exceeds it fails.
+    /// Maximum number of terms or tags that a pattern such as `re*` may match before its query fails.
     search_max_prefix_expansions: usize = "search-max-prefix-expansions", "1000000" => row(Int(1, MAX));
     /// Minimum length of a prefix, suffix or infix, in bytes. A query with a shorter one fails.
     search_min_prefix: usize = "search-min-prefix", "1" => row(Int(1, MAX));
