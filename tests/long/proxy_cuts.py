@@ -9,5 +9,5 @@ from long.consistency import proxies
 
 @pytest.mark.real_timing
 @pytest.mark.parametrize("program", proxies.PROGRAMS)
-def test_no_cut_of_a_proxy_makes_a_second_master(folder, program):
-    assert proxies.run(folder, program, itertools.product(proxies.LOSSES, proxies.ORDERS)) == {}
+def test_no_cut_of_a_proxy_makes_a_second_master(tmp_path, program):
+    assert proxies.run(tmp_path, program, itertools.product(proxies.LOSSES, proxies.ORDERS)) == {}

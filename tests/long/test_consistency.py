@@ -32,8 +32,8 @@ def test_faults_during_slot_moves_violate_nothing(tmp_path, proxy, encrypted):
 @pytest.mark.privileged
 @pytest.mark.skipif(switchboard.why_not() is not None, reason=str(switchboard.why_not()))
 @pytest.mark.real_timing
-def test_a_proxy_that_closes_one_side_makes_no_second_master(folder):
-    assert proxies.run(folder, "socat", [("node-both-ways", "loss-first")]) == {}
+def test_a_proxy_that_closes_one_side_makes_no_second_master(tmp_path):
+    assert proxies.run(tmp_path, "socat", [("node-both-ways", "loss-first")]) == {}
 
 
 @pytest.mark.privileged
