@@ -29,7 +29,7 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 pub enum Proof {
     /// A user and its password, which may be empty.
     Login(Vec<u8>, Vec<u8>),
-    /// A signature by the members' keys, which discloses no password to a stranger.
+    /// A signature by the members' keys, which discloses no password to the receiver.
     Signature(Vec<u8>),
 }
 

@@ -45,7 +45,7 @@ impl Options {
                         "ERR A client can only redirect to a single other client",
                     ));
                 }
-                // The ID may be that of a stranger here, and the client's cache would go stale.
+                // The ID may be that of another client here, and the client's cache would go stale.
                 if call.conn.client.has_flag(mark::READER) && !call.node.is_cluster() {
                     return Err(CmdError::text(
                         "ERR Connections to proxy-read-port may reach different replicas, so REDIRECT \
