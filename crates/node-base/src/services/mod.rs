@@ -7,6 +7,7 @@ pub mod cached_sockets;
 pub mod client_buffers;
 pub mod client_eviction;
 pub mod clients;
+pub mod copies;
 pub mod default_client_limit;
 pub mod defrag;
 pub mod disk_health;

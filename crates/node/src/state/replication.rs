@@ -11,6 +11,7 @@ use slotward_failover::{LeaseAck, LeasePing, NodeEvent};
 use slotward_keyspace::DbIndex;
 use slotward_node_base::platform::random::random_id;
 use slotward_node_base::platform::serial_time::timed;
+use slotward_node_base::services::copies::Copies;
 use slotward_rdb::ReplicationAux;
 use slotward_replication::{
     Batch, Boundary, FrameReader, Log, LogReader, Member, Retention, Sequence, StreamPoint, Target,
@@ -43,6 +44,8 @@ pub struct Replication {
     pub(crate) lacks_files: AtomicBool,
     /// The connected replicas.
     pub replicas: Replicas,
+    /// The progress of the full syncs, slot moves and other copies that this node sends.
+    pub copies: Copies,
     pub(crate) full_syncs: FullSyncs,
     pub(crate) link: MasterLink,
     pub(crate) handover: Handover,
@@ -113,6 +116,7 @@ impl Replication {
             lacks_files: AtomicBool::new(false),
             log,
             replicas: Replicas::default(),
+            copies: Copies::default(),
             full_syncs: FullSyncs::default(),
             link: MasterLink::default(),
             handover: Handover::default(),
