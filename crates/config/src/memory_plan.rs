@@ -14,7 +14,7 @@ struct Part {
 
 const DATA: Part = Part { per_mille: 1250, fixed_mib: 32 };
 const SNAPSHOT: Part = Part { per_mille: 70, fixed_mib: 8 };
-const REPLICA: Part = Part { per_mille: 250, fixed_mib: 8 };
+const REPLICA: Part = Part { per_mille: 70, fixed_mib: 8 };
 const AOF: Part = Part { per_mille: 0, fixed_mib: 64 };
 const TIER: Part = Part { per_mille: 10, fixed_mib: 8 };
 /// An active region's, which is more than a follower's. A region can become either while it runs.
@@ -43,9 +43,19 @@ impl MemoryPlan {
 
     /// The highest `maxmemory` that leaves room for all parts at once.
     pub fn maxmemory(self, container_bytes: u64) -> u64 {
+        largest_fit(self.other_parts().chain([REPLICA]), container_bytes)
+    }
+
+    /// What the other parts leave of a container for the changes that wait for replicas.
+    pub fn replica_bytes(self, container_bytes: u64, maxmemory: u64) -> u64 {
+        let bytes = |part: Part| maxmemory / 1000 * part.per_mille + (part.fixed_mib << 20);
+        container_bytes.saturating_sub(self.other_parts().map(bytes).sum())
+    }
+
+    fn other_parts(self) -> impl Iterator<Item = Part> {
         let optional = [(self.has_aof, AOF), (self.has_tier, TIER), (self.has_region, REGION)];
         let optional = optional.into_iter().filter_map(|(applies, part)| applies.then_some(part));
-        largest_fit([DATA, SNAPSHOT, REPLICA].into_iter().chain(optional), container_bytes)
+        [DATA, SNAPSHOT].into_iter().chain(optional)
     }
 
     /// The most data that this much memory holds, with nothing left for buffers.

@@ -31,32 +31,22 @@ impl FrameReader {
         self.reader.position()
     }
 
-    /// Visits the next batches that end at or before `limit`: up to `bytes_max` bytes, but at least
-    /// one batch. Returns the new offset.
+    /// Visits the next batches: up to `bytes_max` bytes, but at least one. Returns the new offset.
     ///
     /// # Errors
     /// If the log no longer retains the next batch.
     pub fn read(
         &mut self,
         bytes_max: usize,
-        limit: Option<ReplOffset>,
         mut visit: impl FnMut(&Frame, &[u8]),
     ) -> Result<ReplOffset, ReaderLost> {
         let from = self.position();
         let end_of = |frame: &Frame| ReplOffset(frame.start.0 + frame.bytes);
         self.frames.clear();
         self.log.frames(from, FRAMES_PER_READ, &mut self.frames);
-        let within_limit = |frame: &Frame| limit.is_none_or(|limit| end_of(frame) <= limit);
-        let within_budget = |frame: &Frame| (end_of(frame).0 - from.0) as usize <= bytes_max;
-        let mut count = self
-            .frames
-            .iter()
-            .take_while(|frame| within_limit(frame) && within_budget(frame))
-            .count();
+        let within_budget = |frame: &&Frame| (end_of(frame).0 - from.0) as usize <= bytes_max;
         // A batch above the budget is read alone, or the reader would never get past it.
-        if count == 0 && self.frames.first().is_some_and(within_limit) {
-            count = 1;
-        }
+        let count = self.frames.iter().take_while(within_budget).count().max(1);
         self.frames.truncate(count);
         let Some(to) = self.frames.last().map(end_of) else { return Ok(from) };
         self.bytes.clear();
@@ -105,20 +95,20 @@ mod tests {
         append(0, slot(1), &[b"SET", b"a", b"1"]);
         let middle = append(3, slot(2), &[b"SET", b"b", b"2"]);
         let end = append(3, Target::Barrier, &[b"FLUSHALL"]);
-        let mut read = |bytes_max, limit| {
+        let mut read = |bytes_max| {
             let mut seen = Vec::new();
-            let to = reader.read(bytes_max, limit, |frame, bytes| {
+            let to = reader.read(bytes_max, |frame, bytes| {
                 let text = String::from_utf8_lossy(bytes);
                 let name = text.split("\r\n").nth(2).unwrap_or_default().to_owned();
                 seen.push((frame.db, frame.target, name));
             });
             (to.expect("everything is there"), seen)
         };
-        let (first, seen) = read(1, None);
+        let (first, seen) = read(1);
         assert_eq!(seen, [(0, slot(1), "SET".to_owned())]);
         assert!(first < middle);
-        assert_eq!(read(1 << 20, Some(middle)), (middle, vec![(3, slot(2), "SET".to_owned())]));
-        assert_eq!(read(1 << 20, Some(middle)), (middle, vec![]), "the rest is beyond the limit");
-        assert_eq!(read(9, None), (end, vec![(3, Target::Barrier, "FLUSHALL".to_owned())]));
+        assert_eq!(read(1), (middle, vec![(3, slot(2), "SET".to_owned())]));
+        assert_eq!(read(1 << 20), (end, vec![(3, Target::Barrier, "FLUSHALL".to_owned())]));
+        assert_eq!(read(1 << 20), (end, vec![]));
     }
 }

@@ -22,6 +22,7 @@ mod peer;
 mod reader;
 mod sequence;
 mod stream;
+mod sync_pacer;
 mod timeline;
 
 pub use attachment::{
@@ -43,4 +44,5 @@ pub use peer::{Peer, RdbFilter, Replconf, parse_psync};
 pub use reader::{LogReader, ReaderHandle, ReaderLost};
 pub use sequence::Sequence;
 pub use stream::{SLOT_MOVE_MARK, StreamError, StreamLimits, StreamParser, Unit, Units};
+pub use sync_pacer::{SyncPacer, SyncState};
 pub use timeline::Timeline;

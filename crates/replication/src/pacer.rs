@@ -4,35 +4,24 @@
 //! The offset advances with the replica's own progress, so no rate has to be estimated, and writers
 //! slow down instead of stopping.
 
+use std::collections::VecDeque;
+
 use slotward_types::{Millis, ReplOffset};
 
 use crate::timeline::Timeline;
+
+/// A bulk writer may queue what the replica applies in this time, which delays no client.
+const BULK_LAG: Millis = Millis(250);
+/// It may always queue this much more, so that its rate can grow.
+const BULK_BYTES_MIN: u64 = 512 << 10;
 
 /// The bounds that a [`Pacer`] keeps a replica within.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PacerLimits {
     /// Unsent bytes at which writers slow down.
     pub window_bytes: u64,
-    /// The bytes that may pile up during a full sync.
-    pub sync_bytes: u64,
     /// The age that the replica's oldest missing write should stay well below.
     pub lag_max: Option<Millis>,
-}
-
-impl PacerLimits {
-    /// The bytes that may be written in the first `elapsed` of a full sync, during which the replica
-    /// reads none of them. Its duration is unknown, so the rate falls with time, but never to zero.
-    pub fn sync_allowance(&self, elapsed: Millis) -> u64 {
-        const RAMP_SECONDS: f64 = 2.0;
-        const FLOOR_SECONDS: f64 = 1024.0;
-        let seconds = elapsed.0 as f64 / 1000.0;
-        let window = self.window_bytes as f64;
-        // An eighth is left for the floor, and for the writes whose replies wait.
-        let budget = (self.sync_bytes as f64 * 0.875).max(window);
-        let reserve = (budget - window) * (RAMP_SECONDS / (RAMP_SECONDS + seconds)).sqrt();
-        let floor = self.sync_bytes as f64 * seconds / FLOOR_SECONDS;
-        (budget - reserve + floor) as u64
-    }
 }
 
 /// The write limit for a replica that streams the log.
@@ -41,10 +30,15 @@ pub struct Pacer {
     timeline: Timeline,
     sent: u64,
     acked: u64,
+    /// The acknowledgements of the last [`BULK_LAG`], and the one before them.
+    recent_acks: VecDeque<(Millis, u64)>,
     /// Keeps the unsent bytes within the window.
     byte_limit: u64,
     /// Set while the replica is too far behind in time.
     lag_limit: Option<u64>,
+    /// The end of the log when a full sync ended, until the replica has caught up. No failover
+    /// depends on it yet, so writers give way only as far as it needs to gain on them.
+    catching_up_to: Option<u64>,
 }
 
 impl Pacer {
@@ -53,10 +47,30 @@ impl Pacer {
         Pacer { sent: position.0, acked: position.0, byte_limit: end.0, ..Pacer::default() }
     }
 
+    /// Starts with a replica that has loaded a snapshot of `position`.
+    pub fn after_full_sync(position: ReplOffset, end: ReplOffset, limits: &PacerLimits) -> Pacer {
+        let byte_limit = end.0 + limits.window_bytes / 4;
+        Pacer { byte_limit, catching_up_to: Some(end.0), ..Pacer::new(position, end) }
+    }
+
     /// The offset up to which writes may be acknowledged.
     pub fn limit(&self, limits: &PacerLimits) -> ReplOffset {
+        if self.catching_up_to.is_some() {
+            return ReplOffset(self.byte_limit.max(self.acked));
+        }
         let byte_limit = self.byte_limit.max(self.sent.saturating_add(limits.window_bytes));
         ReplOffset(self.lag_limit.map_or(byte_limit, |limit| limit.min(byte_limit)))
+    }
+
+    /// The offset up to which a copy, or the deletion of one, may fill the log. It is below
+    /// [`Pacer::limit`], so such a writer stops before clients have to.
+    pub fn bulk_limit(&self, limits: &PacerLimits) -> ReplOffset {
+        let before_clients = self.limit(limits).0.saturating_sub(limits.window_bytes / 8);
+        if self.catching_up_to.is_some() || limits.lag_max.is_none() {
+            return ReplOffset(before_clients);
+        }
+        let recent = self.recent_acks.front().map_or(0, |(_, acked)| self.acked - acked);
+        ReplOffset(before_clients.min(self.acked + recent + BULK_BYTES_MIN))
     }
 
     /// Accepts what was written while the replica was ignored. Writers would otherwise stop until it
@@ -66,12 +80,23 @@ impl Pacer {
         self.lag_limit = None;
     }
 
-    /// Records that the log was sent up to `position`. Beyond the window, writers get half of that
-    /// progress, and the other half shrinks the buffer.
-    pub fn on_sent(&mut self, now: Millis, position: ReplOffset, end: ReplOffset) {
+    /// Records that the log was sent up to `position`. Beyond the window, writers get a share of that
+    /// progress, and the rest shrinks the buffer.
+    pub fn on_sent(
+        &mut self,
+        now: Millis,
+        position: ReplOffset,
+        end: ReplOffset,
+        limits: &PacerLimits,
+    ) {
         self.timeline.record(now, end);
-        self.byte_limit += position.0.saturating_sub(self.sent) / 2;
+        let progress = position.0.saturating_sub(self.sent);
         self.sent = position.0;
+        self.byte_limit += match self.catching_up_to {
+            Some(_) => progress * 3 / 4,
+            None => progress / 2,
+        };
+        self.byte_limit = self.byte_limit.min(end.0.saturating_add(limits.window_bytes));
     }
 
     /// Records an acknowledgement. Returns whether the replica has made progress, or has nothing to do.
@@ -84,12 +109,19 @@ impl Pacer {
     ) -> bool {
         let progress = acked.0.saturating_sub(self.acked);
         self.acked += progress;
+        self.record_ack(now);
         self.timeline.record(now, end);
         self.timeline.advance(acked);
         let lag = self.timeline.lag(now).0;
         // The lag keeps growing for a while after writers have slowed down, so the target is low.
         let target = limits.lag_max.map(|lag_max| lag_max.0 / 4);
-        self.lag_limit = target.filter(|target| lag > target / 2).map(|target| {
+        let is_close = end.0.saturating_sub(self.sent) <= limits.window_bytes
+            && target.is_none_or(|target| lag <= target);
+        if self.catching_up_to.take_if(|to| self.acked >= *to && is_close).is_some() {
+            self.byte_limit = self.byte_limit.min(end.0);
+        }
+        let is_lagging = |target: &u64| lag > target / 2 && self.catching_up_to.is_none();
+        self.lag_limit = target.filter(is_lagging).map(|target| {
             let share = (target as f64 / lag as f64).clamp(0.5, 2.0);
             // Unused credit does not add up, and a write that the replica has is never held.
             let before = self.lag_limit.map_or(end.0, |limit| limit.min(end.0));
@@ -97,14 +129,22 @@ impl Pacer {
         });
         progress > 0 || acked >= end
     }
+
+    fn record_ack(&mut self, now: Millis) {
+        if self.recent_acks.back().is_none_or(|(at, _)| *at < now) {
+            self.recent_acks.push_back((now, self.acked));
+        }
+        while self.recent_acks.get(1).is_some_and(|(at, _)| now.since(*at) >= BULK_LAG) {
+            self.recent_acks.pop_front();
+        }
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const LIMITS: PacerLimits =
-        PacerLimits { window_bytes: 32 << 20, sync_bytes: 256 << 20, lag_max: Some(Millis(5000)) };
+    const LIMITS: PacerLimits = PacerLimits { window_bytes: 32 << 20, lag_max: Some(Millis(5000)) };
     /// What the sockets hold between the master and the replica.
     const IN_FLIGHT_BYTES: u64 = 4 << 20;
 
@@ -114,11 +154,21 @@ mod tests {
         unsent_max: u64,
         lag_max_ms: u64,
         stall_max_ms: u64,
+        last_lag_bytes: u64,
     }
 
     /// A minute of a closed-loop writer and a replica, with rates in bytes per millisecond.
     fn run(write_rate: u64, apply_rate: u64, backlog: u64) -> Run {
-        let mut pacer = Pacer::new(ReplOffset(0), ReplOffset(backlog));
+        let pacer = Pacer::new(ReplOffset(0), ReplOffset(backlog));
+        run_with(pacer, (write_rate, 0), apply_rate, backlog)
+    }
+
+    fn run_with(
+        mut pacer: Pacer,
+        (write_rate, bulk_rate): (u64, u64),
+        apply_rate: u64,
+        backlog: u64,
+    ) -> Run {
         let mut run = Run::default();
         let mut ends = Vec::new();
         let mut end = backlog;
@@ -130,9 +180,12 @@ mod tests {
                 run.written += write_rate;
                 written_at = now;
             }
+            if end <= pacer.bulk_limit(&LIMITS).0 {
+                end += bulk_rate;
+            }
             ends.push(end);
             let sent = end.min(applied + IN_FLIGHT_BYTES);
-            pacer.on_sent(Millis(now), ReplOffset(sent), ReplOffset(end));
+            pacer.on_sent(Millis(now), ReplOffset(sent), ReplOffset(end), &LIMITS);
             applied = sent.min(applied + apply_rate);
             if now % 25 == 0 {
                 pacer.on_ack(Millis(now), ReplOffset(applied), ReplOffset(end), &LIMITS);
@@ -141,6 +194,7 @@ mod tests {
             run.lag_max_ms = run.lag_max_ms.max((ends.len() - oldest_missing) as u64);
             run.unsent_max = run.unsent_max.max(end - sent);
             run.stall_max_ms = run.stall_max_ms.max(now - written_at);
+            run.last_lag_bytes = end - applied;
         }
         run
     }
@@ -173,11 +227,35 @@ mod tests {
         assert!(run.stall_max_ms <= 100, "{run:?}");
     }
 
+    fn after_full_sync(write_rate: u64, apply_rate: u64, backlog: u64) -> Run {
+        let pacer = Pacer::after_full_sync(ReplOffset(0), ReplOffset(backlog), &LIMITS);
+        run_with(pacer, (write_rate, 0), apply_rate, backlog)
+    }
+
     #[test]
-    fn a_full_sync_always_allows_more_and_fills_the_buffer_only_after_minutes() {
-        let allowed = |seconds: u64| LIMITS.sync_allowance(Millis(seconds * 1000));
-        assert_eq!(allowed(0), LIMITS.window_bytes);
-        assert!((0..3600).all(|second| allowed(second + 1) > allowed(second)));
-        assert!(allowed(180) < LIMITS.sync_bytes);
+    fn a_replica_that_catches_up_over_a_faster_link_delays_nothing() {
+        for rate in [100, 2000, 200_000] {
+            let run = after_full_sync(rate, rate * 3 / 2, rate * 20_000);
+            assert!(run.written >= rate * 59_500, "{run:?}");
+            assert!(run.last_lag_bytes <= rate, "{run:?}");
+        }
+    }
+
+    #[test]
+    fn a_replica_catches_up_with_writers_that_are_faster_than_its_link() {
+        let run = after_full_sync(50_000, 10_000, 100_000_000);
+        assert!(run.written >= 7500 * 59_000, "{run:?}");
+        assert!(run.stall_max_ms <= 100, "{run:?}");
+        assert!(run.last_lag_bytes <= 10_000 * 2000, "{run:?}");
+    }
+
+    #[test]
+    fn a_bulk_writer_fills_the_link_without_delaying_clients() {
+        for apply_rate in [2000, 10_000, 100_000] {
+            let pacer = Pacer::new(ReplOffset(0), ReplOffset(0));
+            let run = run_with(pacer, (apply_rate / 4, 256 << 10), apply_rate, 0);
+            assert_eq!(run.stall_max_ms, 0, "{run:?}");
+            assert!(run.last_lag_bytes > 0 && run.lag_max_ms < 1000, "{run:?}");
+        }
     }
 }

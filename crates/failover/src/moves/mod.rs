@@ -58,6 +58,9 @@ pub struct MoveConfig {
     pub in_sync: bool,
     /// Maximum target lag at which the source pauses.
     pub lag_bytes_max: u64,
+    /// A source also pauses once the target's delay has stayed below this for a while. A busy master
+    /// writes more than `lag_bytes_max` during each round trip.
+    pub delay_max: Millis,
     /// Maximum pause before the source proposes a cancel.
     pub pause_max: Millis,
     /// Maximum time without progress before the source reconnects.

@@ -32,6 +32,35 @@ pub(super) struct StagedReport {
     pub(super) replicated: bool,
 }
 
+/// Measures the time that the target takes to stage a write.
+#[derive(Debug, Default)]
+struct Delay {
+    /// An end of the log that the target has not reported yet, and its time.
+    mark: Option<(Millis, ReplOffset)>,
+    short_since: Option<Millis>,
+}
+
+impl Delay {
+    /// Returns whether the delay has been below `delay_max` for four times as long. A target that is
+    /// still gaining gets that time to make the pause shorter.
+    fn on_staged(
+        &mut self,
+        now: Millis,
+        staged: ReplOffset,
+        end: ReplOffset,
+        delay_max: Millis,
+    ) -> bool {
+        let (marked_at, mark) = *self.mark.get_or_insert((now, end));
+        let is_short = now.since(marked_at) < delay_max;
+        if staged >= mark {
+            self.mark = Some((now, end));
+            self.short_since.get_or_insert(now);
+        }
+        self.short_since = self.short_since.filter(|_| is_short);
+        self.short_since.is_some_and(|since| now.since(since).0 >= 4 * delay_max.0)
+    }
+}
+
 /// The state of one move on the source's master.
 #[derive(Debug)]
 pub(super) struct Source {
@@ -43,6 +72,7 @@ pub(super) struct Source {
     /// When the target last showed progress.
     last_progress: Millis,
     staged_offset: Option<ReplOffset>,
+    delay: Delay,
     /// When a cancel was last proposed.
     cancel_proposed_at: Option<Millis>,
 }
@@ -58,6 +88,7 @@ impl Source {
             attempt: 0,
             last_progress: now,
             staged_offset: None,
+            delay: Delay::default(),
             cancel_proposed_at: None,
         }
     }
@@ -82,6 +113,7 @@ impl Source {
                 self.attempt += 1;
                 self.last_progress = now;
                 self.staged_offset = None;
+                self.delay = Delay::default();
                 self.phase = Phase::Streaming;
                 let key = self.key();
                 let attempt = self.attempt;
@@ -172,7 +204,9 @@ impl Source {
         if attempt != self.attempt || self.phase != Phase::Streaming {
             return;
         }
-        let is_caught_up = offsets.end.0.saturating_sub(staged_offset.0) <= config.lag_bytes_max;
+        let is_close = self.delay.on_staged(now, staged_offset, offsets.end, config.delay_max);
+        let is_caught_up =
+            is_close || offsets.end.0.saturating_sub(staged_offset.0) <= config.lag_bytes_max;
         // A target that has caught up and is waiting for its replicas is not stalled.
         if is_caught_up || self.staged_offset.is_none_or(|before| before < staged_offset) {
             self.staged_offset = Some(staged_offset);
@@ -195,5 +229,26 @@ impl Source {
             let attempt = self.attempt;
             effects.push(MoveEffect::SendFinal { id, attempt, end });
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// When a target that is always this far behind a busy log counts as close.
+    fn close_at(delay_ms: u64) -> Option<u64> {
+        let mut delay = Delay::default();
+        (1000..10_000).step_by(10).find(|now| {
+            let (staged, end) = (ReplOffset((now - delay_ms) << 20), ReplOffset(now << 20));
+            delay.on_staged(Millis(*now), staged, end, Millis(250))
+        })
+    }
+
+    #[test]
+    fn a_target_with_a_short_delay_is_close_whatever_the_rate_of_writes() {
+        assert_eq!(close_at(20), Some(2020));
+        assert_eq!(close_at(200), Some(2200));
+        assert_eq!(close_at(300), None);
     }
 }

@@ -30,12 +30,21 @@ struct ReplicaProgress {
     log_end: ReplOffset,
     /// The last time the replica is known to have been caught up.
     caught_up_at: Millis,
+    /// An end of the log that the replica has not acknowledged yet, and its time.
+    mark: (Millis, ReplOffset),
+    /// How long it took to reach the mark before that.
+    last_delay: Option<Millis>,
 }
 
 impl ReplicaProgress {
     /// The last time the replica was healthy: responsive and, in in-sync mode, caught up.
     fn last_healthy(&self, in_sync: bool) -> Millis {
         if in_sync { self.caught_up_at } else { self.received_at }
+    }
+
+    /// Whether the replica gets each write within this time.
+    fn lags_at_most(&self, now: Millis, lag: Millis) -> bool {
+        self.last_delay.is_some_and(|delay| delay.max(now.since(self.mark.0)) <= lag)
     }
 }
 
@@ -159,10 +168,16 @@ impl Mastership {
             lag_bytes,
             log_end: master_offset,
             caught_up_at: now,
+            mark: (now, master_offset),
+            last_delay: None,
         };
         let progress = self.replicas.entry(ack.from).or_insert(new);
         if offset >= progress.log_end {
             progress.caught_up_at = progress.received_at;
+        }
+        if offset >= progress.mark.1 {
+            progress.last_delay = Some(now.since(progress.mark.0));
+            progress.mark = (now, master_offset);
         }
         progress.sent_at = progress.sent_at.max(sent);
         progress.offset = progress.offset.max(offset);
@@ -296,7 +311,7 @@ impl Mastership {
         for from in self.joining.values_mut() {
             from.get_or_insert(data.offset);
         }
-        self.choose_joining(now, topology, shard, data.in_sync, lag_bytes_max);
+        self.choose_joining(now, topology, shard, data, lag_bytes_max);
         let desired = self.desired_in_sync(now, topology, shard, data);
         if desired == shard.in_sync.members {
             return None;
@@ -328,29 +343,39 @@ impl Mastership {
 
     /// Selects the replicas to add: registered incarnations that acknowledge with little lag. They
     /// are required from now on, and proposed once they hold all previously acknowledged writes.
+    ///
+    /// Under heavy writes, a paced replica stays many bytes behind for good. So a short delay counts as
+    /// little lag too.
     fn choose_joining(
         &mut self,
         now: Millis,
         topology: &Topology,
         shard: &Shard,
-        in_sync: bool,
+        DataPlane { in_sync, lag_max, .. }: DataPlane,
         lag_bytes_max: u64,
     ) {
         let timeout = ack_timeout(topology);
-        let is_eligible = |member: &Member, replicas: &BTreeMap<Member, ReplicaProgress>| {
-            replicas.get(member).is_some_and(|progress| {
-                now.since(progress.last_healthy(in_sync)) <= timeout
-                    && progress.lag_bytes <= lag_bytes_max
-            })
+        // In in-sync mode, writers wait until a joining replica has made up for all of its delay.
+        let pause_max = Millis(topology.timing.down_after.0 * 5 / 4);
+        let delay_max = lag_max
+            .map(|lag| Millis(lag.0 * 3 / 4))
+            .map(|delay| if in_sync { delay.min(pause_max) } else { delay });
+        let is_eligible = |progress: &ReplicaProgress, is_joining: bool| {
+            let has_few_bytes = progress.lag_bytes <= lag_bytes_max;
+            let is_caught_up = now.since(progress.last_healthy(in_sync)) <= timeout;
+            let is_recent = now.since(progress.received_at) <= timeout
+                && delay_max.is_some_and(|delay| progress.lags_at_most(now, delay));
+            // A replica that is late with few bytes is slow itself, and would delay every write.
+            has_few_bytes && is_caught_up || is_recent && (is_joining || !has_few_bytes)
         };
         let replicas = &self.replicas;
-        self.joining.retain(|member, _| is_eligible(member, replicas));
+        self.joining.retain(|member, _| replicas.get(member).is_some_and(|it| is_eligible(it, true)));
         for node in shard.replicas().filter_map(|id| topology.nodes.get(&id)) {
             let member = node.member();
             // A replica that can never be promoted would only add latency.
             if node.priority > 0
                 && !shard.in_sync.members.contains(&member)
-                && is_eligible(&member, &self.replicas)
+                && self.replicas.get(&member).is_some_and(|it| is_eligible(it, false))
             {
                 self.joining.entry(member).or_default();
             }

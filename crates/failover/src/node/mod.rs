@@ -65,7 +65,7 @@ pub struct NodeConfig {
     pub state: NodeState,
     /// The newest epoch of the node's loaded data; 0 if the node starts empty.
     pub history_epoch: Epoch,
-    /// Maximum lag at which a replica is proposed for the in-sync set.
+    /// The lag at which a replica is proposed for the in-sync set, however old its missing writes are.
     pub lag_bytes_max: u64,
     /// Maximum time that a graceful shutdown waits for a successor.
     pub handover_timeout: Millis,
@@ -257,6 +257,7 @@ pub struct DataPlane {
     /// Whether the node, as master, refuses writes because it cannot persist them.
     pub cannot_persist: bool,
     /// The time after which writes wait for a silent member of the in-sync set, if they ever do. The
-    /// member is removed before that, even if `down_after` is longer.
+    /// member is removed before that, even if `down_after` is longer. A replica whose delay is well
+    /// below it may join the set.
     pub lag_max: Option<Millis>,
 }

@@ -35,6 +35,7 @@ pub mod rollback;
 pub mod saves;
 pub mod secret_record;
 pub mod shutdown;
+pub mod snapshot_size;
 pub mod stalls;
 pub mod stats;
 pub mod tier;

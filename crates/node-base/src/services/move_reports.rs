@@ -8,6 +8,8 @@ use parking_lot::Mutex;
 use slotward_topology::{MoveId, SlotRanges, Topology};
 use slotward_types::{NodeId, UnixMillis};
 
+use crate::services::snapshot_size::SnapshotSize;
+
 /// A current or past move involving this node's shard.
 #[derive(Debug, Clone)]
 pub struct Report {
@@ -27,19 +29,21 @@ pub struct Report {
     pub ended_at: Option<UnixMillis>,
     /// Whether the move was committed.
     pub is_committed: bool,
-    /// Why the copy could not be stored. Known only on the target's master.
+    /// Why the last attempt has failed on this node, unless the move was committed.
     pub error: String,
     /// The progress of the latest copy. Tracked only on the source's master.
     pub progress: Arc<Progress>,
 }
 
-/// A copy's progress, in keys.
+/// A copy's progress.
 #[derive(Debug, Default)]
 pub struct Progress {
     /// Keys copied so far.
     pub keys_copied: AtomicU64,
     /// The key count just before the copy started.
     keys_total: u64,
+    /// The size of the snapshot.
+    pub size: SnapshotSize,
 }
 
 impl Progress {
@@ -62,14 +66,14 @@ impl Reports {
 
     /// Starts tracking a copy of `total` keys, replacing any earlier attempt.
     pub fn begin_copy(&self, id: MoveId, total: u64) -> Arc<Progress> {
-        let progress = Arc::new(Progress { keys_copied: AtomicU64::new(0), keys_total: total });
+        let progress = Arc::new(Progress { keys_total: total, ..Progress::default() });
         if let Some(report) = self.0.lock().iter_mut().rfind(|report| report.id == id) {
             report.progress = progress.clone();
         }
         progress
     }
 
-    /// Records why a copy could not be stored.
+    /// Records why an attempt has failed.
     pub fn on_error(&self, id: MoveId, error: String) {
         if let Some(report) = self.0.lock().iter_mut().rfind(|report| report.id == id) {
             report.error = error;
@@ -94,6 +98,9 @@ impl Reports {
             let target = before.moves.running.get(&report.id).map(|slot_move| slot_move.target);
             let was_received = |target| topology.moves.received_slots(report.id, target).is_some();
             report.is_committed = target.is_some_and(was_received);
+            if report.is_committed {
+                report.error.clear();
+            }
         }
         let Some(my_shard) = topology.shard_of(me).map(|shard| shard.id) else { return };
         let new = |id: &MoveId| !before.moves.running.contains_key(id);

@@ -8,6 +8,7 @@ use parking_lot::Mutex;
 use slotward_config::{SavePoint, Settings};
 
 use crate::platform::clock;
+use crate::services::snapshot_size::SnapshotSize;
 
 /// Seconds after a failure before save points trigger again.
 const RETRY_DELAY_S: i64 = 5;
@@ -23,6 +24,8 @@ pub struct Progress {
     pub keys: AtomicU64,
     /// Bytes encoded by copy-on-write, before the scan reached them.
     pub cow_bytes: AtomicU64,
+    /// The size of the output.
+    pub size: SnapshotSize,
     stopped: AtomicBool,
 }
 

@@ -104,6 +104,27 @@ pub(crate) async fn wait_for_defrag(node: &Node) {
     }
 }
 
+/// Lets snapshots and the AOF catch up with a stream of changes, as they do with clients. Their buffers
+/// would otherwise grow at the speed of the link. A disk that hangs is not waited for.
+pub(crate) async fn wait_for_disk(node: &Node) {
+    const STEP: Duration = Duration::from_millis(1);
+    const STEPS_MAX: usize = 100;
+    const HUNG_AFTER: Duration = Duration::from_secs(1);
+    let pressure = &node.persistence.pressure;
+    let is_snapshot_behind = || pressure.is_over_limit() && pressure.idle_time() < HUNG_AFTER;
+    let is_aof_behind = || {
+        node.persistence.aof.lags_by(node.replication.offset(), pressure.limit_bytes())
+            && Duration::from_millis(node.persistence.disk.aof.blocked_for().0) < HUNG_AFTER
+    };
+    for _ in 0..STEPS_MAX {
+        if !is_snapshot_behind() && !is_aof_behind() {
+            return;
+        }
+        node.replication.wake();
+        tokio::time::sleep(STEP).await;
+    }
+}
+
 /// Evicts, or waits for background threads, until the connection may write again.
 pub async fn wait(worker: &Worker, conn: &mut Conn) {
     let node = &worker.node;

@@ -2,9 +2,10 @@
 
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use bytes::Bytes;
-use slotward_commands::{CommandId, Flags};
+use slotward_commands::{CommandId, CommandLookup, Flags};
 use slotward_keyspace::SHARED_BYTES_MIN;
 use slotward_node_base::platform::clock::{self, Ticks};
 use slotward_node_base::platform::stream::Stream;
@@ -16,11 +17,13 @@ use slotward_types::{has_retained, take_retained};
 
 use crate::execution::admission::Admission;
 use crate::execution::blocking;
+use crate::execution::call::Exec;
 use crate::execution::conn::{CloseReason, Conn};
 use crate::execution::context::{ExecutionContext, Flow, Wait};
 use crate::execution::output_buffer;
 use crate::execution::parked;
 use crate::execution::prepare::{self, PREFETCH_GROUP, PreparedCommand};
+use crate::execution::replica_lag;
 use crate::execution::replies::Replies;
 use crate::execution::snapshot_refs;
 use crate::execution::worker::{READ_BYTES, Scratch, Worker, YieldPermit};
@@ -103,6 +106,12 @@ impl<'b> Batch<'b> {
             let decoded = self.decode_group(buffer, &mut at, decoder);
             prepare::prepare(&self.worker.node, self.conn.db, buffer, self.scratch);
             self.worker.stats.on_prefetch(self.scratch.group.len());
+            if buffer.len() >= replica_lag::LARGE_INPUT_BYTES
+                && self.has_writes()
+                && replica_lag::is_overrun(&self.worker.node, Duration::ZERO)
+            {
+                Box::pin(self.wait_for_replicas(stream)).await?;
+            }
             self.last_tick = Ticks::now();
             let is_large = self.is_large_request(buffer, at);
             let outcome = match is_large {
@@ -207,6 +216,27 @@ impl<'b> Batch<'b> {
         let result = self.execute_group(stream, &request).await;
         self.conn.large_request = None;
         result
+    }
+
+    /// Whether a command of the group may add to the log.
+    fn has_writes(&self) -> bool {
+        let node = &self.worker.node;
+        let writes = |prepared: &PreparedCommand| {
+            let CommandLookup::Command(id) = prepared.lookup() else { return false };
+            let info = node.commands.info(id);
+            match info.exec {
+                Exec::Script(invocation) => !invocation.read_only,
+                _ => info.flags.contains(Flags::WRITE),
+            }
+        };
+        node.replication.is_propagating() && self.scratch.group.iter().any(writes)
+    }
+
+    /// Holds the group back while the log is far ahead of a replica.
+    async fn wait_for_replicas(&mut self, stream: &Stream) -> Result<(), CloseReason> {
+        self.flush(stream).await?;
+        replica_lag::wait_for_turn(&self.worker.node, self.conn).await;
+        self.refresh_admission()
     }
 
     /// Applies backpressure from snapshots, indexing and the counting of region positions.

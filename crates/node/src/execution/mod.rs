@@ -35,7 +35,7 @@ pub mod relocation;
 pub(crate) mod renamed;
 pub mod replayed;
 pub mod replica_expiry;
-mod replica_lag;
+pub mod replica_lag;
 pub mod replicaof;
 mod replies;
 pub mod reserved;

@@ -1,6 +1,6 @@
 //! The sizes of the replication buffers, which follow `maxmemory` unless they are configured.
 
-use slotward_config::BufferLimit;
+use slotward_config::{BufferLimit, MemoryPlan};
 use slotward_replication::{PacerLimits, Retention};
 use slotward_types::Millis;
 
@@ -36,8 +36,8 @@ impl LiveSettings {
         }
     }
 
-    /// The hard limit of a replica's buffer; 0 for none. The default grows with the data, whose full
-    /// sync takes longer, and never takes the memory that a container lacks.
+    /// The hard limit of a replica's buffer; 0 for none. The default grows with the data, and never
+    /// takes the memory that a container lacks.
     fn replica_buffer_bytes_max(&self) -> u64 {
         let limit = self.settings.client_output_buffer_limit.replica;
         if limit != DEFAULT_BUFFER_LIMIT {
@@ -45,9 +45,10 @@ impl LiveSettings {
         }
         let wanted = limit.hard_bytes.max(self.maxmemory / 8);
         match self.machine.container_memory {
-            Some(_) => {
-                wanted.min(spare_memory(&self.machine, self.maxmemory)).max(WINDOW_BYTES_MAX)
-            }
+            Some(container) => wanted
+                .min(spare_memory(&self.machine, self.maxmemory))
+                .min(MemoryPlan::of(&self.settings).replica_bytes(container, self.maxmemory))
+                .max(WINDOW_BYTES_MAX),
             None => wanted,
         }
     }
@@ -60,7 +61,6 @@ impl LiveSettings {
 
     /// The limits at which writers slow down for a replica.
     pub(crate) fn pacer_limits(&self) -> PacerLimits {
-        let or_unlimited = |bytes: u64| if bytes == 0 { u64::MAX } else { bytes };
         let hard_bytes = or_unlimited(self.replica_buffer_bytes_max());
         let soft_bytes = or_unlimited(self.settings.client_output_buffer_limit.replica.soft_bytes);
         let maxmemory = or_unlimited(self.maxmemory);
@@ -70,7 +70,19 @@ impl LiveSettings {
             .clamp(WINDOW_BYTES_MIN, WINDOW_BYTES_MAX)
             .min(hard_bytes.min(soft_bytes) / 2)
             .max(backlog_bytes / 2);
-        let sync_bytes = (maxmemory / 4).max(WINDOW_BYTES_MAX).min(hard_bytes).max(backlog_bytes);
-        PacerLimits { window_bytes, sync_bytes, lag_max: self.lag_max() }
+        PacerLimits { window_bytes, lag_max: self.lag_max() }
     }
+
+    /// The memory for the changes during a full sync, if the disk has no room for them.
+    pub(crate) fn sync_memory_bytes(&self) -> u64 {
+        let hard_bytes = or_unlimited(self.replica_buffer_bytes_max());
+        let wanted = (or_unlimited(self.maxmemory) / 4).max(WINDOW_BYTES_MAX);
+        let bytes = wanted.min(hard_bytes).min(self.machine.available_memory());
+        // The rest is for the writes whose replies wait.
+        bytes.max(self.backlog_bytes()) / 4 * 3
+    }
+}
+
+fn or_unlimited(bytes: u64) -> u64 {
+    if bytes == 0 { u64::MAX } else { bytes }
 }

@@ -1,12 +1,10 @@
 //! Chooses how a replica loads a full sync, so that two data sets never exceed its memory.
 
-use std::fs::File;
-
 use slotward_keyspace::DbIndex;
-use slotward_node_base::platform::file_system::FileSystem;
 
 use crate::node::Node;
 use crate::persistence::load::swap_ceiling;
+use crate::replication::copy::free_disk_bytes;
 
 /// What happens to the old data while the new data load.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -61,11 +59,7 @@ impl LoadPlan {
 /// Whether the data directory is likely to have room for a snapshot of data of this size.
 async fn has_disk_for(node: &Node, data_bytes: u64) -> bool {
     let live = node.live.load_full();
-    let dir = live.settings.dir.clone();
-    let stat = slotward_tasks::spawn_blocking(move || FileSystem::of(&File::open(dir)?)).await;
-    let Ok(Ok(disk)) = stat else { return false };
-    // A container pays for the files on a tmpfs with its memory.
-    let is_memory = disk.is_memory && live.machine.container_memory.is_some();
+    let free_bytes = slotward_tasks::spawn_blocking(move || free_disk_bytes(&live)).await;
     // A snapshot is usually smaller than its data.
-    disk.free_bytes >= data_bytes / 2 && !is_memory
+    free_bytes.is_ok_and(|free_bytes| free_bytes > data_bytes / 2)
 }

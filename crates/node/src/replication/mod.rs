@@ -9,6 +9,7 @@
 
 mod backoff;
 mod bulk;
+pub(crate) mod copy;
 mod divergence;
 mod drain;
 mod follower;
@@ -39,9 +40,9 @@ use crate::state::aof::Phase;
 use crate::state::master_link::ReplicationTarget;
 use crate::state::replication::{Replication, SlotOffsets};
 
+pub use copy::spool_file;
 pub use drain::{cancel_drain, drain_around_script, drain_for_shutdown, report_lag};
 pub use info::{info, role};
-pub use snapshot::spool_file;
 
 /// An empty line, which either side of a link sends while it is busy and the other side skips.
 const KEEPALIVE: &[u8] = b"\n";

@@ -3,8 +3,11 @@
 //! Runs as a task on the connection's worker. The task is woken at most once per batch of commands,
 //! and sends all new log bytes. A busy link batches them: see [`SendRate`].
 
+mod catch_up;
+mod full_sync;
+
+use std::cell::Cell;
 use std::io;
-use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -12,35 +15,27 @@ use std::task::Poll;
 use std::time::{Duration, Instant};
 
 use slotward_commands::{CommandLookup, Flags};
-use slotward_encryption::SpoolFile;
 use slotward_failover::{LeaseAck, NodeEvent};
-use slotward_node_base::platform::random::random_id;
 use slotward_node_base::services::clients::mark;
 use slotward_replication::{
-    LogReader, RdbFilter, Replconf, Resume, StreamPoint, push_ack_request_frame, push_stamp_frame,
+    LogReader, Replconf, Resume, push_ack_request_frame, push_stamp_frame,
     push_stream_header,
 };
 use slotward_resp::{Args, CommandDecoder, Decoded, Limits};
 use slotward_tasks::{Ticker, Timer};
 use slotward_types::{Millis, ReplOffset};
-use socket2::SockRef;
-use tokio::sync::mpsc;
 use tokio::time::{Interval, MissedTickBehavior, interval_at, timeout};
 
 use crate::execution::conn::DetachedConnection;
 use crate::execution::worker::Worker;
 use crate::node::Node;
-use crate::persistence::snapshot::PreparedSnapshot;
-use crate::replication::bulk::RdbSender;
+use crate::replication::copy::{BacklogError, CHUNK_BYTES};
 use crate::replication::output::{Output, SendRate};
-use crate::replication::pacing::{StreamPacer, pace_full_sync};
-use crate::replication::snapshot::new_eof_mark;
-use crate::replication::{INDEXING_OPTION, KEEPALIVE, refusal};
-use crate::state::full_syncs::{Chunk, RdbBody, StartedSnapshot};
+use crate::replication::pacing::StreamPacer;
+use crate::replication::{INDEXING_OPTION, refusal};
 use crate::state::replicas::{Replica, ReplicaState};
+use catch_up::Transfer;
 
-/// Maximum log bytes written at a time.
-const CHUNK_BYTES: usize = 256 << 10;
 /// RDB bytes written before yielding to the worker's other connections.
 const WRITE_BYTES_PER_TURN: usize = 64 << 10;
 /// Maximum unparsed input. Replicas send only short commands.
@@ -49,8 +44,6 @@ const INPUT_BYTES_MAX: usize = 64 << 10;
 /// rounds this up to a millisecond.
 const ACK_WINDOW: Duration = Duration::from_micros(500);
 const TICK: Duration = Duration::from_secs(1);
-/// Timeout for an RDB-only replica to finish reading and close.
-const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A replica's sync request.
 #[derive(Debug, Clone, Copy)]
@@ -76,6 +69,8 @@ enum SessionError {
     TimedOut,
     #[error("the replica fell too far behind")]
     TooFarBehind,
+    #[error("the replica fell too far behind: {0}")]
+    Backlog(#[from] BacklogError),
     #[error("the replica sent an invalid command")]
     Protocol,
     #[error(
@@ -120,6 +115,7 @@ pub async fn serve(detached: Rc<DetachedConnection>, request: SyncRequest) {
         ack_requested: None,
         send_rate: SendRate::new(Instant::now()),
         send_timer: Timer::default(),
+        sent_bytes: Rc::default(),
         pacer: None,
         ticks: ticks(),
     };
@@ -175,6 +171,7 @@ struct Session {
     ack_requested: Option<(ReplOffset, Instant)>,
     send_rate: SendRate,
     send_timer: Timer,
+    sent_bytes: Rc<Cell<u64>>,
     /// Set once the replica streams the log.
     pacer: Option<StreamPacer>,
     ticks: Interval,
@@ -193,31 +190,42 @@ impl Session {
     async fn run(&mut self) -> Result<(), SessionError> {
         self.admit().await?;
         let reader = match self.resume() {
-            Some(reader) => {
-                let (id, _) = self.node.replication.id_and_offset();
-                let line = if self.replica.peer.supports_psync2 {
-                    format!("+CONTINUE {id}\r\n")
-                } else {
-                    "+CONTINUE\r\n".to_owned()
-                };
-                self.write_all(line.as_bytes()).await?;
-                tracing::info!(replica = self.replica.ip, "accepted a partial resync");
-                reader
-            }
+            Some(reader) => self.partial_resync(reader).await?,
             None => {
-                let reader = self.full_sync().await?;
+                let transfer = self.full_sync().await?;
                 if self.replica.peer.rdb_only {
-                    drop(reader);
+                    drop(transfer);
                     return self.close_gracefully().await;
                 }
-                reader
+                self.go_online(transfer.sent_offset(), true);
+                self.catch_up(transfer).await?
             }
         };
+        self.stream(reader).await
+    }
+
+    async fn partial_resync(&mut self, reader: LogReader) -> Result<LogReader, SessionError> {
+        let (id, _) = self.node.replication.id_and_offset();
+        let line = if self.replica.peer.supports_psync2 {
+            format!("+CONTINUE {id}\r\n")
+        } else {
+            "+CONTINUE\r\n".to_owned()
+        };
+        self.write_all(line.as_bytes()).await?;
+        tracing::info!(replica = self.replica.ip, "accepted a partial resync");
+        self.go_online(reader.position(), false);
+        if self.replica.peer.is_copy_only {
+            let transfer = Transfer::start(self, reader)?;
+            return self.catch_up(transfer).await;
+        }
+        Ok(reader)
+    }
+
+    fn go_online(&mut self, position: ReplOffset, is_full_sync: bool) {
         self.replica.acknowledge(ReplOffset(0));
         self.replica.set_state(ReplicaState::Online);
-        self.pacer =
-            Some(StreamPacer::new(self.node.clone(), self.replica.clone(), reader.position()));
-        self.stream(reader).await
+        let (node, replica) = (self.node.clone(), self.replica.clone());
+        self.pacer = Some(StreamPacer::new(node, replica, position, is_full_sync));
     }
 
     /// Rejects the replica if this node cannot serve it.
@@ -269,236 +277,6 @@ impl Session {
         reader
     }
 
-    // --- the snapshot
-
-    async fn full_sync(&mut self) -> Result<LogReader, SessionError> {
-        let node = self.node.clone();
-        node.replication.counters.on_sync_served(&node.replication.counters.full);
-        if self.replica.peer.rdb_filter != RdbFilter::Everything {
-            return self.sync_without_keys().await;
-        }
-        let replica = self.replica.clone();
-        let mut started =
-            std::pin::pin!(node.replication.full_syncs.join_next(&node, &replica.peer));
-        let started = self.keep_alive_until(started.as_mut()).await?;
-        let started = started.map_err(|error| SessionError::Snapshot(error.to_string()))?;
-        self.send_fullresync(&started.point).await?;
-        let StartedSnapshot { reader, body, point } = started;
-        tokio::select! {
-            biased;
-            result = self.send_snapshot(body, &reader) => result?,
-            never = pace_full_sync(&node, &replica, point.offset) => return never,
-        }
-        Ok(reader)
-    }
-
-    async fn send_snapshot(
-        &mut self,
-        body: RdbBody,
-        reader: &LogReader,
-    ) -> Result<(), SessionError> {
-        match body {
-            RdbBody::Streamed { mark, mut chunks } => {
-                self.write_all(&[b"$EOF:", &mark[..], b"\r\n"].concat()).await?;
-                let mut rdb_sender = self.rdb_sender()?;
-                while let Some(chunk) = self.next_chunk(&mut chunks, reader).await? {
-                    self.send(&mut rdb_sender, chunk.map_err(SessionError::Snapshot)?).await?;
-                }
-                self.finish(rdb_sender).await?;
-                self.write_all(&mark).await?;
-                self.wait_for_ack(reader).await?;
-            }
-            RdbBody::Spooled(spooled) => {
-                let mut spooled = std::pin::pin!(spooled);
-                let spool = self.keep_alive_until(spooled.as_mut()).await?;
-                let (file, len) = spool
-                    .map_err(|_| "its thread exited".to_owned())
-                    .and_then(|spool| spool)
-                    .map_err(SessionError::Snapshot)?;
-                self.replica.set_state(ReplicaState::Sending);
-                self.write_all(format!("${len}\r\n").as_bytes()).await?;
-                self.send_file(&file, len).await?;
-            }
-        }
-        Ok(())
-    }
-
-    async fn send_fullresync(&self, point: &StreamPoint) -> Result<(), SessionError> {
-        if self.request.psync {
-            let line = format!("+FULLRESYNC {} {}\r\n", point.id, point.offset);
-            self.write_all(line.as_bytes()).await?;
-        }
-        Ok(())
-    }
-
-    /// Sends an RDB without keys (`rdb-filter-only`), which is ready immediately.
-    async fn sync_without_keys(&mut self) -> Result<LogReader, SessionError> {
-        let node = self.node.clone();
-        let mut prepared = PreparedSnapshot::new(&node, Arc::default());
-        let with_functions = self.replica.peer.rdb_filter == RdbFilter::Functions;
-        let new_id = random_id();
-        let (reader, point, data) = node
-            .barrier
-            .run(|| {
-                let (reader, point) = node.replication.attach_reader(new_id);
-                (reader, point, prepared.empty_rdb(point, with_functions))
-            })
-            .await;
-        self.send_fullresync(&point).await?;
-        if self.replica.peer.supports_eof {
-            let mark = new_eof_mark();
-            self.write_all(&[b"$EOF:", &mark[..], b"\r\n", &data[..], &mark[..]].concat()).await?;
-            self.wait_for_ack(&reader).await?;
-        } else {
-            self.write_all(&[format!("${}\r\n", data.len()).as_bytes(), &data].concat()).await?;
-        }
-        Ok(reader)
-    }
-
-    /// Half-closes the link of an RDB-only replica and waits for it to close. Closing with unread
-    /// input would reset the connection and lose in-flight data.
-    async fn close_gracefully(&mut self) -> Result<(), SessionError> {
-        tracing::info!(replica = self.replica.ip, "RDB-only transfer complete, closing the link");
-        let Some(socket) = self.connection.stream.plain_socket() else { return Ok(()) };
-        SockRef::from(&socket).shutdown(std::net::Shutdown::Write)?;
-        match timeout(CLOSE_TIMEOUT, self.until_closed()).await {
-            Ok(SessionError::Closed) | Err(_) => Ok(()),
-            Ok(error) => Err(error),
-        }
-    }
-
-    /// Drains the replica's input until it disconnects.
-    async fn until_closed(&mut self) -> SessionError {
-        loop {
-            if let Err(error) = self.connection.stream.readable().await {
-                return error.into();
-            }
-            if let Err(ended) = self.receive() {
-                return ended;
-            }
-        }
-    }
-
-    /// The next RDB chunk. Fails if the log has exceeded the replica's lag limit in the meantime.
-    async fn next_chunk(
-        &mut self,
-        chunks: &mut mpsc::Receiver<Chunk>,
-        reader: &LogReader,
-    ) -> Result<Option<Chunk>, SessionError> {
-        loop {
-            let stream = &self.connection.stream;
-            tokio::select! {
-                biased;
-                chunk = chunks.recv() => return Ok(chunk),
-                ready = stream.readable() => {
-                    ready?;
-                    self.receive()?;
-                }
-                _ = self.ticks.tick() => {
-                    if reader.is_lost() {
-                        return Err(SessionError::TooFarBehind);
-                    }
-                }
-            }
-        }
-    }
-
-    async fn send_file(&mut self, file: &SpoolFile, len: u64) -> Result<(), SessionError> {
-        let mut file = file.reader()?;
-        let mut rdb_sender = self.rdb_sender()?;
-        let mut at = 0;
-        while at < len {
-            let chunk_len = usize::try_from(len - at).unwrap_or(usize::MAX).min(CHUNK_BYTES);
-            let mut chunk = vec![0; chunk_len];
-            // The file was just written, so this read hits the page cache.
-            file.read_exact(&mut chunk)?;
-            self.send(&mut rdb_sender, Arc::new(chunk)).await?;
-            at += chunk_len as u64;
-        }
-        self.finish(rdb_sender).await
-    }
-
-    /// Starts the RDB sender thread. Returns `None` with TLS, where the worker must encrypt the
-    /// data.
-    fn rdb_sender(&self) -> Result<Option<RdbSender>, SessionError> {
-        let start = |socket| RdbSender::start(socket, self.repl_timeout());
-        Ok(self.connection.stream.plain_socket().map(start).transpose()?)
-    }
-
-    async fn send(
-        &self,
-        rdb_sender: &mut Option<RdbSender>,
-        chunk: Arc<Vec<u8>>,
-    ) -> Result<(), SessionError> {
-        match rdb_sender {
-            Some(rdb_sender) => {
-                self.on_written(chunk.len());
-                rdb_sender.send(chunk).await.map_err(SessionError::from_send_error)
-            }
-            None => self.write_all(&chunk).await,
-        }
-    }
-
-    async fn finish(&self, rdb_sender: Option<RdbSender>) -> Result<(), SessionError> {
-        match rdb_sender {
-            Some(rdb_sender) => rdb_sender.finish().await.map_err(SessionError::from_send_error),
-            None => Ok(()),
-        }
-    }
-
-    /// Awaits a slow operation while sending empty lines as keepalives.
-    async fn keep_alive_until<T>(
-        &mut self,
-        mut future: Pin<&mut impl Future<Output = T>>,
-    ) -> Result<T, SessionError> {
-        loop {
-            let stream = &self.connection.stream;
-            tokio::select! {
-                result = &mut future => return Ok(result),
-                ready = stream.readable() => {
-                    ready?;
-                    self.receive()?;
-                }
-                () = self.replica.notify.notified() => self.check_disconnect()?,
-                _ = self.ticks.tick() => {
-                    // A node stalled in the barrier must not send keepalives.
-                    drop(self.connection.worker.participant.enter());
-                    self.write_all(KEEPALIVE).await?;
-                }
-            }
-        }
-    }
-
-    /// Waits for the first acknowledgement before streaming. A replica looks for the EOF marker at
-    /// the end of its input, so further bytes would hide it.
-    async fn wait_for_ack(&mut self, reader: &LogReader) -> Result<(), SessionError> {
-        if self.replica.peer.rdb_only {
-            return Ok(());
-        }
-        // Loading has no time limit as long as the replica sends keepalives.
-        let mut last_io = Instant::now();
-        while !self.has_acked {
-            let stream = &self.connection.stream;
-            tokio::select! {
-                ready = stream.readable() => {
-                    ready?;
-                    self.receive()?;
-                    last_io = Instant::now();
-                }
-                () = self.replica.notify.notified() => self.check_disconnect()?,
-                _ = self.ticks.tick() => {
-                    if reader.is_lost() {
-                        return Err(SessionError::TooFarBehind);
-                    }
-                    if last_io.elapsed() > self.repl_timeout() {
-                        return Err(SessionError::TimedOut);
-                    }
-                }
-            }
-        }
-        Ok(())
-    }
-
     // --- the log
 
     async fn stream(&mut self, mut reader: LogReader) -> Result<(), SessionError> {
@@ -522,8 +300,7 @@ impl Session {
                 }
                 Event::Notified => self.check_disconnect()?,
                 Event::Tick => {
-                    refusal::check_encryption(&self.replica.peer)
-                        .map_err(|refusal| SessionError::Refused(refusal.to_string()))?;
+                    self.check_peer()?;
                     self.check_lag(&reader, &mut over_soft_since)?;
                 }
             }
@@ -537,16 +314,8 @@ impl Session {
         framed: bool,
         out: &mut Output,
     ) -> Result<(), SessionError> {
-        if framed && let Some(ping) = self.replica.pending_ping.lock().take() {
-            let role = &self.node.role;
-            // The replica takes its data for current once it reaches this offset. Without a lease,
-            // a new master may have later writes.
-            let end = if role.holds_lease(role.load()) {
-                self.node.replication.log.end()
-            } else {
-                slotward_replication::Freshness::NO_LEASE
-            };
-            push_stamp_frame(&mut out.tail, ping.sent.0, ping.lease.0, end);
+        if framed {
+            self.push_lease_ping(out);
         }
         let is_nothing_new = reader.lag_bytes() == 0 && !reader.is_lost();
         if is_nothing_new || (out.is_empty() && self.batch_until(reader).is_some()) {
@@ -572,6 +341,19 @@ impl Session {
             push_ack_request_frame(&mut out.tail);
         }
         Ok(())
+    }
+
+    fn push_lease_ping(&self, out: &mut Output) {
+        let Some(ping) = self.replica.pending_ping.lock().take() else { return };
+        let role = &self.node.role;
+        // The replica takes its data for current once it reaches this offset. Without a lease, a new
+        // master may have later writes.
+        let end = if role.holds_lease(role.load()) {
+            self.node.replication.log.end()
+        } else {
+            slotward_replication::Freshness::NO_LEASE
+        };
+        push_stamp_frame(&mut out.tail, ping.sent.0, ping.lease.0, end);
     }
 
     /// The time until which new writes are batched for the next send, if they are. Writes that
@@ -628,16 +410,20 @@ impl Session {
         }
     }
 
+    /// Fails if the replica is silent, or may no longer have this node's data.
+    fn check_peer(&self) -> Result<(), SessionError> {
+        refusal::check_encryption(&self.replica.peer)
+            .map_err(|refusal| SessionError::Refused(refusal.to_string()))?;
+        let timed_out = Duration::from_secs(self.replica.lag_seconds()) > self.repl_timeout();
+        // A `SYNC` client sends no acknowledgements.
+        if self.request.psync && timed_out { Err(SessionError::TimedOut) } else { Ok(()) }
+    }
+
     fn check_lag(
         &self,
         reader: &LogReader,
         over_since: &mut Option<Instant>,
     ) -> Result<(), SessionError> {
-        let timed_out = Duration::from_secs(self.replica.lag_seconds()) > self.repl_timeout();
-        // A `SYNC` client sends no acknowledgements.
-        if self.request.psync && timed_out {
-            return Err(SessionError::TimedOut);
-        }
         let live = self.node.live.load();
         let limit = live.settings.client_output_buffer_limit.replica;
         // A partial resync may legitimately start a whole backlog behind, and a full sync further.
@@ -693,6 +479,7 @@ impl Session {
 
     fn on_written(&self, bytes: usize) {
         self.on_traffic();
+        self.sent_bytes.update(|sent| sent + bytes as u64);
         self.connection.client.bytes_out.add(bytes as u64);
         self.node.stats.shared.replication_out.fetch_add(bytes as u64, Ordering::Relaxed);
     }

@@ -1,14 +1,12 @@
 //! Full syncs: replicas that request one at about the same time share a snapshot.
 //!
 //! Replicas that support an EOF marker get the RDB as it is generated; for the others it is spooled
-//! to a file first. If streaming replicas are slow enough to cause memory pressure, the rest spills
-//! to a file too.
+//! to a file first.
 
-use std::io::{self, Read};
+use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use slotward_encryption::{SpoolFile, key_store};
 use slotward_node_base::platform::clock;
 use slotward_node_base::platform::random::{random_bytes, random_id};
 use slotward_node_base::services::saves::Progress;
@@ -17,15 +15,10 @@ use slotward_replication::{LogReader, Peer, StreamPoint};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::node::Node;
-use crate::persistence::snapshot::{PreparedSnapshot, Pressure, Snapshot};
-use crate::state::full_syncs::{Chunk, FullSyncs, RdbBody, Spool, StartedSnapshot, WaitingReplica};
+use crate::persistence::snapshot::{PreparedSnapshot, Snapshot};
+use crate::replication::copy::{Outbox, QUEUED_CHUNKS_MAX, spool_file};
+use crate::state::full_syncs::{Chunk, FullSyncs, RdbBody, RdbFile, StartedSnapshot, WaitingReplica};
 
-/// Chunks queued per replica before the snapshot thread blocks.
-const QUEUED_CHUNKS_MAX: usize = 8;
-/// Poll interval while waiting for the slowest replica.
-const SEND_POLL_INTERVAL: Duration = Duration::from_millis(1);
-/// Chunk size for sending spilled data.
-const SPILLED_CHUNK_BYTES: usize = 256 << 10;
 /// Below this key count a full sync is quick, so the default delay is skipped.
 const DELAY_KEYS_MIN: u64 = 1_000_000;
 /// The default `repl-diskless-sync-delay`, in seconds.
@@ -134,7 +127,8 @@ async fn start_snapshot(node: Arc<Node>, waiting: Vec<WaitingReplica>) {
     for (waiting, (reader, point)) in waiting.into_iter().zip(readers) {
         let body = sinks.open(waiting.supports_eof);
         // A disconnected replica is detected when its chunk channel closes.
-        let _sent = waiting.start_tx.send(StartedSnapshot { point, reader, body });
+        let progress = progress.clone();
+        let _sent = waiting.start_tx.send(StartedSnapshot { point, reader, body, progress });
     }
     let thread = std::thread::Builder::new().name("snapshot".into());
     let running = RunningSnapshot { node: node.clone(), progress };
@@ -160,9 +154,7 @@ impl Drop for RunningSnapshot {
 #[derive(Default)]
 struct ReplicaSinks {
     streams: Vec<mpsc::Sender<Chunk>>,
-    spools: Vec<oneshot::Sender<Spool>>,
-    /// The spill file for slow replicas.
-    spill: Option<SpoolFile>,
+    spools: Vec<oneshot::Sender<RdbFile>>,
     /// Number of replicas still connected at the end.
     served_count: usize,
 }
@@ -178,10 +170,6 @@ impl ReplicaSinks {
             self.spools.push(sender);
             RdbBody::Spooled(spooled)
         }
-    }
-
-    fn is_empty(&self) -> bool {
-        self.streams.is_empty() && self.spools.is_empty()
     }
 }
 
@@ -218,71 +206,29 @@ fn run(running: &RunningSnapshot, snapshot: Snapshot, mut sinks: ReplicaSinks) {
 }
 
 impl ReplicaSinks {
-    fn serve(&mut self, node: &Node, snapshot: Snapshot) -> io::Result<u64> {
+    fn serve(&mut self, node: &Arc<Node>, snapshot: Snapshot) -> io::Result<u64> {
         let dir = node.live.load().settings.dir.clone();
         let file = if self.spools.is_empty() { None } else { Some(spool_file(&dir)?) };
+        let mut outbox = Outbox::new(node, self.streams.clone(), |chunk| Ok(Arc::new(chunk)));
         let bytes = snapshot.encode(|chunk| {
             if let Some(file) = &file {
                 file.append(&chunk)?;
             }
+            outbox.push(chunk)?;
             self.spools.retain(|spool| !spool.is_closed());
-            self.stream(chunk, &node.persistence.pressure, &dir)
+            if outbox.receivers().is_empty() && self.spools.is_empty() {
+                return Err(io::Error::other("no replica is left"));
+            }
+            Ok(())
         })?;
-        self.served_count = self.streams.len() + self.spools.len();
+        self.served_count = outbox.receivers().len() + self.spools.len();
         if let Some(file) = file {
             let file = Arc::new(file);
             for spool in self.spools.drain(..) {
                 let _sent = spool.send(Ok((file.clone(), bytes)));
             }
         }
-        self.stream_spilled()?;
+        outbox.finish()?;
         Ok(bytes)
     }
-
-    /// Sends a chunk to the streaming replicas at the pace of the slowest. Spills to a file once
-    /// memory pressure rises.
-    fn stream(&mut self, chunk: Vec<u8>, pressure: &Pressure, dir: &str) -> io::Result<()> {
-        while self.spill.is_none() && self.streams.iter().any(|stream| stream.capacity() == 0) {
-            self.streams.retain(|stream| !stream.is_closed());
-            if pressure.is_urgent() {
-                tracing::info!("replicas are slow: the rest of their data set goes through a file");
-                self.spill = Some(spool_file(dir)?);
-            } else {
-                std::thread::sleep(SEND_POLL_INTERVAL);
-            }
-        }
-        match &self.spill {
-            Some(spill) => spill.append(&chunk)?,
-            None => self.send(chunk),
-        }
-        self.streams.retain(|stream| !stream.is_closed());
-        if self.is_empty() { Err(io::Error::other("no replica is left")) } else { Ok(()) }
-    }
-
-    fn send(&mut self, chunk: Vec<u8>) {
-        let chunk = Arc::new(chunk);
-        self.streams.retain(|stream| stream.blocking_send(Ok(chunk.clone())).is_ok());
-    }
-
-    /// Sends the spilled data.
-    fn stream_spilled(&mut self) -> io::Result<()> {
-        let Some(spill) = self.spill.take() else { return Ok(()) };
-        let mut spill = spill.reader()?;
-        while !self.streams.is_empty() {
-            let mut chunk = Vec::with_capacity(SPILLED_CHUNK_BYTES);
-            spill.by_ref().take(SPILLED_CHUNK_BYTES as u64).read_to_end(&mut chunk)?;
-            if chunk.is_empty() {
-                break;
-            }
-            self.send(chunk);
-        }
-        Ok(())
-    }
-}
-
-/// Creates an unlinked temporary file, which is freed when it is closed.
-pub fn spool_file(dir: &str) -> io::Result<SpoolFile> {
-    let suffix: String = new_eof_mark()[..16].iter().map(|byte| char::from(*byte)).collect();
-    let path = std::path::Path::new(dir).join(format!("temp-sync-{suffix}.rdb"));
-    SpoolFile::create(&path, key_store())
 }

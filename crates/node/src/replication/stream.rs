@@ -24,6 +24,7 @@ use smallvec::SmallVec;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval};
 
 use crate::execution::apply::{Applier, ApplyError, BatchApplier, Failure, OnHang, UnitBatch};
+use crate::execution::backpressure::wait_for_disk;
 use crate::execution::script;
 use crate::execution::worker::Worker;
 use crate::node::Node;
@@ -379,27 +380,6 @@ async fn apply_units(
                 yielded_at = Instant::now();
             }
         }
-    }
-}
-
-/// Lets snapshots and the AOF catch up, as a master's writers do. Their buffers would otherwise grow
-/// at the speed of the backlog that follows a full sync. A disk that hangs is not waited for.
-async fn wait_for_disk(node: &Node) {
-    const STEP: Duration = Duration::from_millis(1);
-    const STEPS_MAX: usize = 100;
-    const HUNG_AFTER: Duration = Duration::from_secs(1);
-    let pressure = &node.persistence.pressure;
-    let is_snapshot_behind = || pressure.is_over_limit() && pressure.idle_time() < HUNG_AFTER;
-    let is_aof_behind = || {
-        node.persistence.aof.lags_by(node.replication.offset(), pressure.limit_bytes())
-            && Duration::from_millis(node.persistence.disk.aof.blocked_for().0) < HUNG_AFTER
-    };
-    for _ in 0..STEPS_MAX {
-        if !is_snapshot_behind() && !is_aof_behind() {
-            return;
-        }
-        node.replication.wake();
-        tokio::time::sleep(STEP).await;
     }
 }
 

@@ -13,7 +13,7 @@ use tokio::sync::{mpsc, oneshot};
 pub(crate) type Chunk = Result<Arc<Vec<u8>>, String>;
 
 /// The whole data set in a file, and its length.
-pub(crate) type Spool = Result<(Arc<SpoolFile>, u64), String>;
+pub(crate) type RdbFile = Result<(Arc<SpoolFile>, u64), String>;
 
 /// The transfer mode of a replica's RDB.
 pub(crate) enum RdbBody {
@@ -25,7 +25,7 @@ pub(crate) enum RdbBody {
         chunks: mpsc::Receiver<Chunk>,
     },
     /// Spooled to a file, and sent once complete.
-    Spooled(oneshot::Receiver<Spool>),
+    Spooled(oneshot::Receiver<RdbFile>),
 }
 
 /// A snapshot that has begun.
@@ -36,6 +36,7 @@ pub(crate) struct StartedSnapshot {
     pub(crate) reader: LogReader,
     /// The data set.
     pub(crate) body: RdbBody,
+    pub(crate) progress: Arc<Progress>,
 }
 
 pub(crate) struct WaitingReplica {

@@ -23,8 +23,15 @@ pub(crate) enum Event {
     SteppedDown(oneshot::Sender<()>),
     /// The time at which the sentinels' majority was verified, or `None` if they have none.
     QuorumChecked(Option<Instant>),
-    /// A source connected. Progress reports for it go to `acks`.
-    Opened { key: StageKey, attempt: u32, from: Member, acks: mpsc::UnboundedSender<StageAck> },
+    /// A source connected. Progress reports for it go to `acks`. `done` is notified once old keys of
+    /// its slots are marked for deletion.
+    Opened {
+        key: StageKey,
+        attempt: u32,
+        from: Member,
+        acks: mpsc::UnboundedSender<StageAck>,
+        done: oneshot::Sender<()>,
+    },
     /// A source sent a piece with these commands. `done` is notified once it is processed.
     Piece {
         key: StageKey,
@@ -49,7 +56,7 @@ pub(crate) struct StageAck {
 pub(crate) struct UnservedSlots {
     /// Copies staged by incoming moves.
     pub(crate) staged: BTreeMap<MoveId, SlotRanges>,
-    /// Slots that moved away and are being cleared.
+    /// Slots that are being cleared: they have moved away, or hold a copy that was given up.
     pub(crate) to_clear: SlotRanges,
     /// Slots to clear once their keys are in a rollback file.
     pub(crate) to_save: SlotRanges,
@@ -129,6 +136,12 @@ impl Moves {
             }
         }
         unservable
+    }
+
+    /// Whether the slots that this move stages still have old keys.
+    pub(crate) fn is_clearing_for(&self, id: MoveId) -> bool {
+        let unserved = self.unserved.lock();
+        unserved.staged.get(&id).is_some_and(|slots| slots.intersects(&unserved.to_clear))
     }
 
     /// Whether a move may have been committed without this node knowing.

@@ -144,6 +144,8 @@ pub struct Replicas {
     write_limit_floor: AtomicU64,
     /// Notified when a write limit has changed.
     write_limit_notify: Notify,
+    /// Held by the first of the writers that wait before they execute.
+    pub(crate) writers_turn: tokio::sync::Mutex<()>,
     /// The log up to this offset is sent without batching, because a client or a shutdown waits for it.
     awaited_offset: AtomicU64,
 }
@@ -206,6 +208,14 @@ impl Replicas {
         // This may overwrite a limit that was just lowered, until its link publishes the next one.
         self.write_limit_floor.store(lowest(false), Ordering::Relaxed);
         offset.0 > lowest(has_waited)
+    }
+
+    /// Whether a bulk writer must not add to a log that ends at this offset.
+    pub(crate) fn holds_back_bulk(&self, end: ReplOffset) -> bool {
+        let now = clock::boot_now();
+        self.connected.load().iter().map(|replica| &replica.write_limit).any(|limit| {
+            limit.silence(now) < IGNORED_AFTER && end.0 > limit.bulk_offset.load(Ordering::Relaxed)
+        })
     }
 
     /// Notified when a write limit has changed.
@@ -290,13 +300,19 @@ impl Replicas {
 #[derive(Debug)]
 pub(crate) struct WriteLimit {
     pub(crate) offset: AtomicU64,
+    /// The lower limit for a copy that this node receives or deletes.
+    pub(crate) bulk_offset: AtomicU64,
     /// The time of the replica's last progress, on the monotonic clock.
     progress_at: AtomicU64,
 }
 
 impl WriteLimit {
     pub(crate) fn new() -> WriteLimit {
-        WriteLimit { offset: AtomicU64::new(NO_LIMIT), progress_at: AtomicU64::new(0) }
+        WriteLimit {
+            offset: AtomicU64::new(NO_LIMIT),
+            bulk_offset: AtomicU64::new(NO_LIMIT),
+            progress_at: AtomicU64::new(0),
+        }
     }
 
     pub(crate) fn record_progress(&self) {

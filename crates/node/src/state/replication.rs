@@ -46,6 +46,8 @@ pub struct Replication {
     pub replicas: Replicas,
     /// The progress of the full syncs, slot moves and other copies that this node sends.
     pub copies: Copies,
+    /// The memory of the changes that wait for those copies.
+    pub(crate) spool_memory_bytes: Arc<AtomicU64>,
     pub(crate) full_syncs: FullSyncs,
     pub(crate) link: MasterLink,
     pub(crate) handover: Handover,
@@ -117,6 +119,7 @@ impl Replication {
             log,
             replicas: Replicas::default(),
             copies: Copies::default(),
+            spool_memory_bytes: Arc::default(),
             full_syncs: FullSyncs::default(),
             link: MasterLink::default(),
             handover: Handover::default(),
@@ -358,7 +361,8 @@ impl Replication {
     /// capacity.
     pub(crate) fn bytes_beyond_backlog(&self, backlog: u64) -> u64 {
         let (memory, retained) = self.log.memory_and_retained_bytes();
-        (memory + self.replicas.output_bytes()).saturating_sub(backlog.min(retained))
+        let unsent = self.replicas.output_bytes() + self.spool_memory_bytes.load(Ordering::Relaxed);
+        (memory + unsent).saturating_sub(backlog.min(retained))
     }
 
     /// Whether a snapshot for replicas is being made.

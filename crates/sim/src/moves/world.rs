@@ -209,6 +209,7 @@ impl World {
             me,
             in_sync: self.in_sync,
             lag_bytes_max: 1,
+            delay_max: Millis(0),
             pause_max: Millis(200),
             stall_max: Millis(300),
             retry_interval: Millis(50),

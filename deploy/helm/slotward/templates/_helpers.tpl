@@ -74,7 +74,7 @@ thousandths of maxmemory and MiB, as a node does. */}}
 {{- else if and $limit .Values.maxmemoryPercent }}
 {{- div (mul $bytes .Values.maxmemoryPercent) 100 }}
 {{- else if $limit }}
-{{- $share := add 1250 70 250 }}
+{{- $share := add 1250 70 70 }}
 {{- $fixed := add 32 8 8 }}
 {{- if has (get $settings "appendonly" | toString | lower) (list "yes" "true") }}
 {{- $fixed = add $fixed 64 }}

@@ -50,6 +50,8 @@ const TICK: Duration = Duration::from_millis(10);
 const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(2);
 /// The interval between checks for orphaned masters.
 const ORPHAN_CHECK_INTERVAL: Millis = Millis(1000);
+/// The lag that a replica may have on joining the in-sync set is based on this, without `repl-max-lag`.
+const UNBOUNDED_LAG: Millis = Millis(60_000);
 const PROBE_TIMEOUT: Duration = Duration::from_millis(20);
 const NO_MAJORITY: &str = "NOQUORUM a majority of sentinels is unreachable, so no failover is \
     possible: start them, or run slotward cluster recover";
@@ -528,7 +530,7 @@ impl Agent {
             disk: self.node.persistence.disk.status(),
             cannot_persist: self.node.persistence.aof.write_error().is_some()
                 || self.node.persistence.saves.refuses_writes(&self.node.live.load().settings),
-            lag_max: self.node.live.load().lag_max(),
+            lag_max: Some(self.node.live.load().lag_max().unwrap_or(UNBOUNDED_LAG)),
         };
         let mut effects = std::mem::take(&mut self.effects);
         self.machine.step(clock::boot_now(), data, event, &mut effects);

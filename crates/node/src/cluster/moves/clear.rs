@@ -12,6 +12,7 @@ use slotward_types::Slot;
 
 use super::YIELD_PAUSE;
 use crate::cluster::control;
+use crate::execution::replica_lag;
 use crate::execution::worker::Worker;
 use crate::node::Node;
 use crate::persistence::rollback;
@@ -50,13 +51,12 @@ pub(super) async fn run(worker: Rc<Worker>) {
         }
         let first = || moves.unserved.lock().to_clear.slots().next();
         while let Some(slot) = first() {
-            // The slot may return in the meantime, with new data.
-            let should_clear = || moves.unserved.lock().to_clear.contains(slot);
-            for db in (0..worker.node.keyspace.databases()).map(DbIndex) {
-                while remove_batch(&worker, db, slot, should_clear).await {
+            let keyspace = worker.node.keyspace;
+            for db in (0..keyspace.databases()).map(DbIndex) {
+                while keyspace.is_slot_used(db, slot) && remove_batch(&worker, db, slot).await {
                     removals += 1;
                     if removals % BATCHES_PER_YIELD == 0 {
-                        worker.node.replication.wake();
+                        replica_lag::wait_for_followers(&worker.node).await;
                         tokio::time::sleep(YIELD_PAUSE).await;
                     }
                 }
@@ -75,25 +75,8 @@ pub(super) fn slots_with_keys(node: &Node, slots: &SlotRanges) -> SlotRanges {
     used.filter(|slot| slots.contains(*slot) && !node.cluster.open_slots.is_open(*slot)).collect()
 }
 
-/// Deletes all keys in these slots, skipping any slot that is now served here.
-pub(super) async fn clear(worker: &Worker, slots: &SlotRanges) {
-    let keyspace = worker.node.keyspace;
-    for db in (0..keyspace.databases()).map(DbIndex) {
-        let used: Vec<Slot> = keyspace.used_slots(db).collect();
-        for slot in used.into_iter().filter(|slot| slots.contains(*slot)) {
-            while remove_batch(worker, db, slot, || true).await {}
-        }
-    }
-    worker.node.replication.wake();
-}
-
 /// Deletes a batch of a slot's keys. Returns false if the slot is empty or must not be cleared.
-async fn remove_batch(
-    worker: &Worker,
-    db: DbIndex,
-    slot: Slot,
-    may_remove: impl Fn() -> bool,
-) -> bool {
+async fn remove_batch(worker: &Worker, db: DbIndex, slot: Slot) -> bool {
     let node = &worker.node;
     if !may_append(node).await {
         return false;
@@ -103,7 +86,7 @@ async fn remove_batch(
     // and its keys would then be live data.
     if node.cluster.served_slots.contains(slot)
         || node.cluster.open_slots.is_open(slot)
-        || !may_remove()
+        || !node.cluster.moves.unserved.lock().to_clear.contains(slot)
     {
         return false;
     }
@@ -126,6 +109,7 @@ async fn remove_batch(
     for name in &names {
         view.remove(&node.keyspace.key(name));
     }
+    node.free_removed_values();
     // Replicas and the AOF know nothing of moves, so they get the deletion as an ordinary command.
     let keys = names.iter().map(Vec::as_slice);
     let command: OwnedArgs = [b"UNLINK".as_slice()].into_iter().chain(keys).collect();

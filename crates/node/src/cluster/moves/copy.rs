@@ -1,6 +1,7 @@
 //! A point-in-time snapshot of a set of slots, encoded as commands, and a log reader starting at
 //! that point.
 
+use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -13,6 +14,7 @@ use slotward_keyspace::{
 use slotward_node_base::platform::threads::{Yielder, allow_preemption};
 use slotward_node_base::services::move_reports::Progress;
 use slotward_node_base::services::pressure::{PendingEntry, Pressure};
+use slotward_node_base::services::snapshot_size::SnapshotSize;
 use slotward_rdb::dump;
 use slotward_replication::FrameReader;
 use slotward_resp::{encode_command, format_double};
@@ -20,11 +22,10 @@ use slotward_types::{Slot, UnixMillis, slot_of};
 use tokio::sync::mpsc;
 
 use crate::node::Node;
+use crate::replication::copy::{Outbox, QUEUED_CHUNKS_MAX};
 
 /// Target size of one snapshot part.
 const PART_BYTES: usize = 256 << 10;
-/// Maximum number of queued parts before backpressure blocks the scan.
-const QUEUED_PARTS_MAX: usize = 8;
 /// Entries scanned between barrier checks.
 const SCAN_ENTRIES: usize = 128;
 /// The prefix of an encoded transaction.
@@ -55,6 +56,7 @@ pub async fn begin<T>(
     let sink = Arc::new(Sink {
         slots: slots.clone(),
         out: Mutex::default(),
+        full_parts: Mutex::default(),
         large_entries: Mutex::default(),
         progress,
         pressure: node.persistence.pressure.clone(),
@@ -62,10 +64,13 @@ pub async fn begin<T>(
     let participant = node.barrier.participant();
     // The snapshot and the log reader start in one barrier action, so each write is in exactly one
     // of them.
-    let begin =
-        || (node.keyspace.begin_snapshot(sink.clone()), node.replication.read_frames(), capture());
+    let begin = || {
+        node.measure_overhead();
+        sink.pressure.record_progress();
+        (node.keyspace.begin_snapshot(sink.clone()), node.replication.read_frames(), capture())
+    };
     let (id, changes, captured) = node.barrier.run(begin).await;
-    let (parts, receiver) = mpsc::channel(QUEUED_PARTS_MAX);
+    let (parts, receiver) = mpsc::channel(QUEUED_CHUNKS_MAX);
     let scan_node = node.clone();
     let scan = move || {
         allow_preemption();
@@ -73,10 +78,12 @@ pub async fn begin<T>(
         let mut cursor = WalkCursor::within(slots);
         let mut step = WalkStep::More;
         let mut yielder = Yielder::new();
-        // The receiver may have been dropped.
+        let mut outbox = Outbox::new(&scan_node, vec![parts], std::convert::identity);
+        // Returns false if the receiver is gone, or the disk has lost a part.
         let mut send_part = |part: Vec<u8>| {
-            scan_node.persistence.pressure.record_progress();
-            parts.blocking_send(part).is_ok()
+            sink.pressure.record_progress();
+            sink.progress.size.on_encoded(part.len());
+            outbox.push(part).is_ok() && !outbox.receivers().is_empty()
         };
         let mut is_open = true;
         while is_open && step != WalkStep::Done {
@@ -85,20 +92,22 @@ pub async fn begin<T>(
                 keyspace.walk_snapshot(id, &mut cursor, SCAN_ENTRIES)
             };
             sink.pressure.record_progress();
-            let bytes_min = if step == WalkStep::Done { 1 } else { PART_BYTES };
-            is_open = sink.send_part(bytes_min, &mut send_part);
+            is_open = sink.send_ready(&mut send_part);
             yielder.after_walk(step);
         }
         let remaining = keyspace.end_snapshot(id);
         let send_entry = |db, entry: &EntryRef<'_>| {
             sink.group(db, &mut std::iter::once(*entry));
-            sink.send_part(PART_BYTES, &mut send_part).then_some(()).ok_or(())
+            sink.send_ready(&mut send_part).then_some(()).ok_or(())
         };
         if is_open
             && scan_node.finish_snapshot(|| remaining.read(keyspace, send_entry)).is_ok()
-            && sink.send_part(1, &mut send_part)
+            && sink.send_rest(&mut send_part)
+            && send_part(END_OF_PARTS)
         {
-            send_part(END_OF_PARTS);
+            sink.progress.size.on_complete();
+            // The receiver misses the end if this fails.
+            let _failed = outbox.finish();
         }
     };
     let thread = std::thread::Builder::new().name("slots".to_owned()).spawn(scan);
@@ -107,9 +116,14 @@ pub async fn begin<T>(
 }
 
 /// Receives entries from the scan, and from writers that are about to modify them.
+///
+/// **Invariant:** no lock is held while a part is sent. That waits for a worker, which may need the
+/// sink's locks to execute a write.
 struct Sink {
     slots: Arc<[Slot]>,
     out: Mutex<Commands>,
+    /// They count as pressure, so that writers cannot add to them without limit.
+    full_parts: Mutex<VecDeque<Vec<u8>>>,
     large_entries: Mutex<Vec<(LargeEntry, PendingEntry)>>,
     progress: Arc<Progress>,
     pressure: Arc<Pressure>,
@@ -126,8 +140,10 @@ impl SnapshotSink for Sink {
         let mut out = self.out.lock();
         for entry in entries {
             self.progress.keys_copied.fetch_add(1, Ordering::Relaxed);
+            self.progress.size.on_read(SnapshotSize::of_entry(&entry));
             out.entry(db, &entry);
         }
+        self.end_part(&mut out, PART_BYTES);
     }
 
     fn large(&self, entry: LargeEntry) {
@@ -143,22 +159,63 @@ impl SnapshotSink for Sink {
 }
 
 impl Sink {
-    /// Sends the large values, and the buffered commands if there are at least `bytes_min` bytes.
-    /// Returns false if the receiver is gone.
-    ///
-    /// **Invariant:** no lock is held during `send_part`. It waits for a worker, which may need the
-    /// sink's locks to execute a write.
-    fn send_part(&self, bytes_min: usize, send_part: &mut impl FnMut(Vec<u8>) -> bool) -> bool {
-        let large_entries = std::mem::take(&mut *self.large_entries.lock());
-        let mut rest = Commands::default();
-        if !large_entries.into_iter().all(|(entry, _pending)| rest.append_large(entry, send_part)) {
-            return false;
+    /// Queues the buffered commands as a part, if there are at least `bytes_min` bytes.
+    fn end_part(&self, out: &mut Commands, bytes_min: usize) {
+        if out.bytes.len() >= bytes_min {
+            let mut part = out.take();
+            part.shrink_to_fit();
+            self.pressure.add(part.len() as u64);
+            self.full_parts.lock().push_back(part);
         }
-        let mut out = self.out.lock();
-        out.append(rest);
-        let part = if out.bytes.len() >= bytes_min { out.take() } else { Vec::new() };
-        drop(out);
-        part.is_empty() || send_part(part)
+    }
+
+    fn next_part(&self) -> Option<Vec<u8>> {
+        let part = self.full_parts.lock().pop_front()?;
+        self.pressure.sub(part.len() as u64);
+        Some(part)
+    }
+
+    fn next_large(&self) -> Option<(LargeEntry, PendingEntry)> {
+        self.large_entries.lock().pop()
+    }
+
+    /// Sends the large values and the full parts. Returns false if `send_part` does.
+    fn send_ready(&self, send_part: &mut impl FnMut(Vec<u8>) -> bool) -> bool {
+        // The newest comes first, since a writer may be waiting for it.
+        while let Some((entry, _pending)) = self.next_large() {
+            let mut read = self.progress.size.begin_large(entry.bytes);
+            // Other keys go between the pieces, so that they do not pile up behind a huge value.
+            let mut send_piece = |piece: Vec<u8>| {
+                read.on_piece(piece.len());
+                send_part(piece) && self.next_part().is_none_or(&mut *send_part)
+            };
+            let mut rest = Commands::default();
+            if !rest.append_large(entry, &mut send_piece) {
+                return false;
+            }
+            let mut out = self.out.lock();
+            out.append(rest);
+            self.end_part(&mut out, PART_BYTES);
+            drop(out);
+            if !self.next_part().is_none_or(&mut *send_part) {
+                return false;
+            }
+        }
+        std::iter::from_fn(|| self.next_part()).all(send_part)
+    }
+
+    /// Like [`Sink::send_ready`], once no more entries arrive.
+    fn send_rest(&self, send_part: &mut impl FnMut(Vec<u8>) -> bool) -> bool {
+        self.send_ready(send_part) && {
+            self.end_part(&mut self.out.lock(), 1);
+            self.send_ready(send_part)
+        }
+    }
+}
+
+impl Drop for Sink {
+    fn drop(&mut self) {
+        while self.next_part().is_some() {}
     }
 }
 

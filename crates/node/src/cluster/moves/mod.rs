@@ -9,8 +9,11 @@
 //! return by other means.
 
 mod clear;
+mod connection;
 pub mod copy;
+mod filter;
 pub mod flush;
+pub mod measure;
 mod quorum;
 mod source;
 mod target;
@@ -116,6 +119,7 @@ async fn run(worker: Rc<Worker>, me: Member, mut events: mpsc::UnboundedReceiver
         // Whatever `write-acks` says, the commit waits until the in-sync set has the whole copy.
         in_sync: true,
         lag_bytes_max: node.live.load().settings.cluster_slot_migration_handoff_max_lag_bytes,
+        delay_max: Millis(250),
         pause_max: Millis(1000),
         stall_max: Millis(10_000),
         retry_interval: Millis(200),
@@ -180,10 +184,11 @@ impl MoveDriver {
                 // The receiver may have been dropped.
                 let _result = done.send(());
             }
-            Event::Opened { key, attempt, from, acks } => {
+            Event::Opened { key, attempt, from, acks, done } => {
                 self.acks.retain(|_, acks| !acks.is_closed());
                 self.acks.insert((key.id, attempt), acks);
                 self.step(MoveEvent::StreamOpened { key, attempt, from }).await;
+                let _result = done.send(());
             }
             Event::Piece { key, attempt, piece, commands, done } => {
                 let empty = commands.is_empty();
@@ -332,7 +337,6 @@ impl MoveDriver {
             return Some(MoveEvent::StreamDown { id, attempt });
         };
         self.node.cluster.moves.has_paused_slots.store(true, Ordering::SeqCst);
-        // The sender runs on this thread, so reading the log's end and setting its limit is atomic.
         let end = self.node.replication.offset();
         if let Some(outgoing) = self.outgoing.get(&id) {
             outgoing.end_at(end);
@@ -372,7 +376,8 @@ impl MoveDriver {
             MoveRecord::Discard { slots } => self.discard(&slots),
             MoveRecord::Piece { key, piece } => {
                 let commands = std::mem::take(&mut self.commands);
-                if !self.staged.contains_key(&key) {
+                if !self.staged.contains_key(&key) || self.node.cluster.moves.is_clearing_for(key.id) {
+                    self.invalidated.insert(key.id);
                     return Some(MoveEvent::StageFailed(key.id));
                 }
                 if let Err(error) = self.limit_wait(self.store(&commands)).await.flatten() {
@@ -390,20 +395,23 @@ impl MoveDriver {
             MoveRecord::Install { key, slots: _ } => self.unstage(key),
             MoveRecord::Drop { key } => {
                 if let Some(slots) = self.staged.get(&key) {
-                    let is_cleared = self.have_live_owner(slots)
-                        && self.limit_wait(clear::clear(&self.worker, slots)).await.is_ok();
-                    if !is_cleared {
+                    if self.have_live_owner(slots) {
+                        self.clear(&clear::slots_with_keys(&self.node, slots));
+                    } else {
                         self.discard(slots);
                     }
                 }
                 self.unstage(key);
             }
-            MoveRecord::Leave { slots } => {
-                self.node.cluster.moves.unserved.lock().to_clear.extend(&slots);
-                self.node.cluster.moves.clear_wakeup.notify_one();
-            }
+            MoveRecord::Leave { slots } => self.clear(&slots),
         }
         None
+    }
+
+    /// Schedules the keys of these slots to be deleted.
+    fn clear(&self, slots: &SlotRanges) {
+        self.node.cluster.moves.unserved.lock().to_clear.extend(slots);
+        self.node.cluster.moves.clear_wakeup.notify_one();
     }
 
     /// Schedules the keys of these slots to be saved to a rollback file and then deleted.
@@ -421,13 +429,14 @@ impl MoveDriver {
         })
     }
 
-    /// Clears the slots for a new copy. Keys that are not left over from a move go to a rollback
-    /// file first.
+    /// Has the slots cleared for a new copy, whose pieces wait for that. Keys that are not left over
+    /// from a move go to a rollback file first.
     ///
     /// The copy only adds keys. An old key that the source has since deleted would reappear, and
     /// commands such as `RPUSH` would extend an old value.
     async fn begin_staging(&mut self, key: StageKey, slots: SlotRanges) -> Option<MoveEvent> {
-        let mut stranded = clear::slots_with_keys(&self.node, &slots);
+        let used = clear::slots_with_keys(&self.node, &slots);
+        let mut stranded = used.clone();
         stranded.remove(&stranded.intersection(&self.node.cluster.moves.unserved.lock().to_clear));
         if !stranded.is_empty()
             && !self.staged.contains_key(&key)
@@ -440,19 +449,15 @@ impl MoveDriver {
         }
         {
             let mut unserved = self.node.cluster.moves.unserved.lock();
-            // One lock covers the change of lists: the slots stay hidden throughout, and the
-            // background task does not go on to delete the new copy.
-            unserved.to_clear.remove(&slots);
+            // One lock covers the change of lists, so the slots stay hidden throughout.
             unserved.to_save.remove(&slots);
+            unserved.to_clear.remove(&slots);
             unserved.staged.insert(key.id, slots.clone());
         }
+        self.clear(&used);
         self.invalidated.remove(&key.id);
-        let cleared = self.limit_wait(clear::clear(&self.worker, &slots)).await;
         self.staged.insert(key, slots);
-        let error = cleared.err()?;
-        tracing::error!("slot move {}: the slots cannot be cleared: {error:#}", key.id);
-        self.invalidated.insert(key.id);
-        Some(MoveEvent::StageFailed(key.id))
+        None
     }
 
     /// Runs a step of an incoming move, with a timeout if an outgoing one is paused. Only this task

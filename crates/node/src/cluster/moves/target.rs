@@ -2,22 +2,28 @@
 
 use std::io;
 use std::rc::Rc;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
 use slotward_failover::{Piece, StageKey};
+use slotward_node_base::platform::stream::Stream;
 use slotward_resp::{Args, CommandDecoder, Decoded, Limits};
 use slotward_topology::Member;
 use slotward_types::ReplOffset;
 use tokio::sync::{mpsc, oneshot};
 
-use super::wire;
+use super::{TICK, wire};
 use crate::execution::conn::DetachedConnection;
+use crate::execution::replica_lag;
 use crate::state::moves::{Event, StageAck};
 
 /// Bytes per socket read.
 const READ_BYTES: usize = 64 << 10;
 /// Maximum size of a piece, which may be one large value.
 const PIECE_BYTES_MAX: usize = 1 << 30;
+/// Smaller pieces come at the pace of the source's clients, which may be paused and waiting for them.
+const PACED_BYTES_MIN: usize = 64 << 10;
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Identifies an incoming copy and its sender.
 #[derive(Debug, Clone, Copy)]
@@ -34,9 +40,29 @@ pub struct Source {
 pub async fn serve(detached: Rc<DetachedConnection>, source: Source) {
     let (acks, pending_acks) = mpsc::unbounded_channel();
     let Source { key, attempt, from } = source;
-    detached.worker.node.cluster.moves.send(Event::Opened { key, attempt, from, acks });
+    let (done, opened) = oneshot::channel();
+    detached.worker.node.cluster.moves.send(Event::Opened { key, attempt, from, acks, done });
+    if opened.await.is_err() {
+        return;
+    }
     if let Err(error) = receive_pieces(&detached, source, pending_acks).await {
         tracing::debug!("slot move {}, attempt {attempt}: {error:#}", key.id);
+    }
+}
+
+/// Keeps the source from taking slow progress for a stall.
+struct Keepalive<'s> {
+    stream: &'s Stream,
+    sent_at: Instant,
+}
+
+impl Keepalive<'_> {
+    async fn on_progress(&mut self) -> io::Result<()> {
+        if self.sent_at.elapsed() >= KEEPALIVE_INTERVAL {
+            self.stream.write_all(format!("{}\n", wire::KEEPALIVE).as_bytes()).await?;
+            self.sent_at = Instant::now();
+        }
+        Ok(())
     }
 }
 
@@ -48,9 +74,17 @@ async fn receive_pieces(
     let node = &detached.worker.node;
     let stream = &detached.stream;
     let mut buffer = detached.unread.clone();
+    let mut keepalive = Keepalive { stream, sent_at: Instant::now() };
+    while node.cluster.moves.is_clearing_for(key.id) {
+        keepalive.on_progress().await?;
+        tokio::time::sleep(TICK).await;
+    }
     loop {
         while let Some((piece, commands, end)) = next_joined_piece(&mut buffer)? {
             buffer.drain(..end);
+            if commands.len() >= PACED_BYTES_MIN {
+                replica_lag::wait_for_followers(node).await;
+            }
             let (done, done_rx) = oneshot::channel();
             node.cluster.moves.send(Event::Piece { key, attempt, piece, commands, done });
             // The driver's inbox is unbounded. Waiting for each piece lets TCP slow down the
@@ -70,7 +104,7 @@ async fn receive_pieces(
                 buffer.truncate(len + *read.as_ref().unwrap_or(&0));
                 match read {
                     Ok(0) => return Ok(()),
-                    Ok(_) => {}
+                    Ok(_) => keepalive.on_progress().await?,
                     Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                     Err(error) => return Err(error.into()),
                 }

@@ -24,6 +24,7 @@ use slotward_node_base::platform::threads::{Yielder, allow_preemption};
 use slotward_node_base::services::pressure::PendingEntry;
 use slotward_node_base::services::regions::POSITIONS_AUX;
 use slotward_node_base::services::saves::Progress;
+use slotward_node_base::services::snapshot_size::SnapshotSize;
 use slotward_rdb::{Dialect, Preamble, RdbOptions, ReplicationAux, Section, Writer};
 use slotward_replication::StreamPoint;
 use slotward_topology::ShardId;
@@ -134,6 +135,7 @@ impl PreparedSnapshot {
         let keys = keyspace.total_keys();
         let progress = self.progress;
         progress.keys_total.store(keys, Ordering::Relaxed);
+        progress.size.set_data_bytes(self.node.data_bytes());
         let section = || Section::new(RdbOptions { compress: false, ..self.options });
         let mut writer = Writer::new(&self.preamble, self.options);
         let late_fields = parts::capture(&self.node, self.slots.is_none(), &mut writer);
@@ -201,19 +203,14 @@ struct Sink {
 
 impl SnapshotSink for Sink {
     fn group(&self, db: DbIndex, entries: &mut dyn Iterator<Item = EntryRef<'_>>) {
-        let mut scanned = self.scanned.lock();
-        for entry in entries.filter(|entry| self.includes(entry.key)) {
-            scanned.entry(db, &entry);
-        }
+        self.encode(&mut self.scanned.lock(), db, entries);
     }
 
     fn group_ahead(&self, db: DbIndex, entries: &mut dyn Iterator<Item = EntryRef<'_>>) {
         let free = self.side_buffers.iter().find_map(Mutex::try_lock);
         let mut buffer = free.unwrap_or_else(|| self.side_buffers[0].lock());
         let len_before = buffer.len();
-        for entry in entries.filter(|entry| self.includes(entry.key)) {
-            buffer.entry(db, &entry);
-        }
+        self.encode(&mut buffer, db, entries);
         let added = (buffer.len() - len_before) as u64;
         if buffer.len() >= SIDE_BUFFER_BYTES {
             self.full_buffers.lock().push(buffer.take());
@@ -242,6 +239,15 @@ impl Drop for Sink {
 }
 
 impl Sink {
+    fn encode(&self, out: &mut Section, db: DbIndex, entries: &mut dyn Iterator<Item = EntryRef<'_>>) {
+        let mut read_bytes = 0;
+        for entry in entries.filter(|entry| self.includes(entry.key)) {
+            out.entry(db, &entry);
+            read_bytes += SnapshotSize::of_entry(&entry);
+        }
+        self.progress.size.on_read(read_bytes);
+    }
+
     fn next_large(&self) -> Option<(LargeEntry, PendingEntry)> {
         self.large_entries.lock().pop()
     }
@@ -298,6 +304,7 @@ impl Snapshot {
                 return Err(cancelled());
             }
             bytes += chunk.len() as u64;
+            progress.size.on_encoded(chunk.len());
             pressure.record_progress();
             emit(chunk)
         };
@@ -318,6 +325,7 @@ impl Snapshot {
         self.progress.keys.store(self.sink.writer.lock().entries(), Ordering::Relaxed);
         let last_chunk = self.sink.writer.lock().finish();
         emit(last_chunk)?;
+        progress.size.on_complete();
         Ok(bytes)
     }
 
@@ -345,7 +353,11 @@ impl Snapshot {
                 {
                     value.object.save().map_err(io::Error::other)?;
                 }
-                self.sink.writer.lock().large_entry(entry, &mut *emit)?;
+                let mut read = self.progress.size.begin_large(entry.bytes);
+                self.sink.writer.lock().large_entry(entry, |chunk| {
+                    read.on_piece(chunk.len());
+                    emit(chunk)
+                })?;
             }
             self.emit_chunks(&mut yielder, emit)?;
             yielder.after_walk(scanned);
@@ -373,6 +385,7 @@ impl Snapshot {
     ) -> io::Result<()> {
         let mut writer = self.sink.writer.lock();
         writer.entry(db, entry);
+        self.progress.size.on_read(SnapshotSize::of_entry(entry));
         let delay_us = self.node.live.load().settings.rdb_key_save_delay;
         if delay_us > 0 {
             self.sleep_save_delay(Duration::from_micros(delay_us as u64));

@@ -1,0 +1,226 @@
+//! The changes that wait for the receiver of a copy.
+//!
+//! A thread reads them from the log as they are written, so the log retains nothing for the copy,
+//! however long it takes.
+
+use std::collections::VecDeque;
+use std::io;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::task::{Context, Poll, Wake, Waker};
+use std::thread::{self, Thread};
+use std::time::Duration;
+
+use slotward_node_base::platform::threads::allow_preemption;
+use slotward_replication::{LogReader, ReaderLost};
+use slotward_types::ReplOffset;
+use tokio::sync::mpsc;
+
+use super::spool::Spool;
+use super::{CHUNK_BYTES, QUEUED_CHUNKS_MAX};
+use crate::node::Node;
+
+/// Changes up to this size, and half of a replica's window, wait in memory even if there is a disk.
+const MEMORY_BYTES_MAX: u64 = 8 << 20;
+/// The time for which changes are collected, so that writers rarely have to wake the thread.
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
+/// How soon an idle thread measures the disk again, and notices that the copy has ended.
+const IDLE_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Reads the changes that a copy needs.
+pub(crate) trait ChangeReader: Send + 'static {
+    /// The offset up to which the log was read.
+    fn position(&self) -> ReplOffset;
+
+    /// Reads about [`CHUNK_BYTES`] more of the log, and appends what the receiver needs to `out`.
+    fn read_into(&mut self, out: &mut Vec<u8>) -> Result<(), BacklogError>;
+
+    /// Ready when there is more to read.
+    fn poll_ready(&self, context: &mut Context<'_>) -> Poll<()>;
+}
+
+impl ChangeReader for LogReader {
+    fn position(&self) -> ReplOffset {
+        LogReader::position(self)
+    }
+
+    fn read_into(&mut self, out: &mut Vec<u8>) -> Result<(), BacklogError> {
+        self.read(CHUNK_BYTES.saturating_sub(out.len()), out)?;
+        Ok(())
+    }
+
+    fn poll_ready(&self, context: &mut Context<'_>) -> Poll<()> {
+        LogReader::poll_ready(self, context)
+    }
+}
+
+/// Why the changes cannot be delivered.
+#[derive(Debug, Clone, thiserror::Error)]
+pub(crate) enum BacklogError {
+    #[error(transparent)]
+    Lost(#[from] ReaderLost),
+    #[error("neither dir nor client-output-buffer-limit replica has room for the waiting changes")]
+    Full,
+    #[error("cannot read the waiting changes from a temporary file: {0}")]
+    Disk(Arc<io::Error>),
+    #[error("{0} also affects other slots: restarting the copy")]
+    CrossesSlots(String),
+}
+
+/// What a backlog delivers.
+pub(crate) enum Next<R> {
+    /// The changes since the last ones, up to this offset of the log. A filter may leave none.
+    Changes(Vec<u8>, ReplOffset),
+    /// Nothing waits any more: see [`Backlog::return_reader`].
+    Reader(R),
+}
+
+/// The state of a backlog, for its connection.
+#[derive(Debug, Default)]
+pub(crate) struct BacklogStatus {
+    /// The offset up to which the log was read.
+    pub(crate) position: AtomicU64,
+    /// The size of all changes so far, delivered or not.
+    pub(crate) total_bytes: AtomicU64,
+    pub(crate) disk_bytes: AtomicU64,
+    pub(crate) disk_room_bytes: AtomicU64,
+    pub(crate) error: OnceLock<BacklogError>,
+    wants_reader: AtomicBool,
+}
+
+/// A handle to the thread, which ends soon after this is dropped.
+pub(crate) struct Backlog<R> {
+    queue: mpsc::Receiver<Next<R>>,
+    status: Arc<BacklogStatus>,
+    thread: Thread,
+}
+
+impl<R: ChangeReader> Backlog<R> {
+    pub(crate) fn start(node: &Arc<Node>, reader: R) -> io::Result<Backlog<R>> {
+        let (sender, queue) = mpsc::channel(QUEUED_CHUNKS_MAX);
+        let position = AtomicU64::new(reader.position().0);
+        let status = Arc::new(BacklogStatus { position, ..BacklogStatus::default() });
+        let mut pump = Pump {
+            node: node.clone(),
+            status: status.clone(),
+            queue: sender,
+            spool: Spool::new(node),
+            ends: VecDeque::new(),
+            chunk: Vec::new(),
+            chunk_start: reader.position(),
+        };
+        let run = move || {
+            allow_preemption();
+            if let Err(error) = pump.run(reader) {
+                pump.status.error.get_or_init(|| error);
+            }
+        };
+        let thread = thread::Builder::new().name("backlog".to_owned()).spawn(run)?;
+        Ok(Backlog { queue, status, thread: thread.thread().clone() })
+    }
+
+    pub(crate) fn status(&self) -> Arc<BacklogStatus> {
+        self.status.clone()
+    }
+
+    /// Asks for the reader, to follow the log without this thread once nothing waits.
+    pub(crate) fn return_reader(&self) {
+        self.status.wants_reader.store(true, Ordering::Relaxed);
+        self.thread.unpark();
+    }
+
+    /// Waits for the next changes. Cancel safe.
+    pub(crate) async fn next(&mut self) -> Result<Next<R>, BacklogError> {
+        let error = || self.status.error.get().cloned().unwrap_or(ReaderLost.into());
+        self.queue.recv().await.ok_or_else(error)
+    }
+}
+
+/// Moves changes from the log to the spool, and from there to the connection's queue.
+struct Pump<R> {
+    node: Arc<Node>,
+    status: Arc<BacklogStatus>,
+    queue: mpsc::Sender<Next<R>>,
+    spool: Spool,
+    /// The offset at which each chunk of the spool ends.
+    ends: VecDeque<ReplOffset>,
+    /// The changes since `chunk_start`, which are not in the spool yet.
+    chunk: Vec<u8>,
+    chunk_start: ReplOffset,
+}
+
+impl<R: ChangeReader> Pump<R> {
+    fn run(&mut self, mut reader: R) -> Result<(), BacklogError> {
+        let waker = Waker::from(Arc::new(Unpark(thread::current())));
+        while !self.queue.is_closed() {
+            let before = reader.position();
+            let is_drained = self.spool.is_empty() && before == self.chunk_start;
+            if is_drained && self.status.wants_reader.load(Ordering::Relaxed) {
+                let _closed = self.queue.blocking_send(Next::Reader(reader));
+                return Ok(());
+            }
+            self.read(&mut reader)?;
+            self.deliver().map_err(|error| BacklogError::Disk(error.into()))?;
+            self.status.disk_bytes.store(self.spool.disk_bytes(), Ordering::Relaxed);
+            self.status.disk_room_bytes.store(self.spool.disk_room_bytes(), Ordering::Relaxed);
+            let position = reader.position();
+            let unread_bytes = self.node.replication.offset().0.saturating_sub(position.0);
+            if position > before && unread_bytes >= CHUNK_BYTES as u64 {
+                continue;
+            }
+            let is_idle = is_drained && position == before;
+            if is_idle && reader.poll_ready(&mut Context::from_waker(&waker)).is_pending() {
+                thread::park_timeout(IDLE_INTERVAL);
+            } else {
+                thread::sleep(POLL_INTERVAL);
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads more of the log. A chunk ends when it is full, or could be sent at once.
+    fn read(&mut self, reader: &mut R) -> Result<(), BacklogError> {
+        let len = self.chunk.len();
+        reader.read_into(&mut self.chunk)?;
+        let position = reader.position();
+        self.status.position.store(position.0, Ordering::Relaxed);
+        self.status.total_bytes.fetch_add((self.chunk.len() - len) as u64, Ordering::Relaxed);
+        let is_awaited = self.spool.is_empty() && self.queue.capacity() > 0;
+        if position == self.chunk_start || !(is_awaited || self.chunk.len() >= CHUNK_BYTES) {
+            return Ok(());
+        }
+        self.chunk_start = position;
+        self.ends.push_back(position);
+        let chunk = std::mem::take(&mut self.chunk);
+        let live = self.node.live.load_full();
+        if self.spool.memory_bytes() < MEMORY_BYTES_MAX.min(live.pacer_limits().window_bytes / 2) {
+            self.spool.push_in_memory(chunk);
+            return Ok(());
+        }
+        self.spool.push(chunk);
+        let retention = live.retention();
+        let bytes_max = retention.reader_lag_bytes_max.map(|max| max.max(retention.backlog_bytes));
+        if bytes_max.is_some_and(|max| self.spool.memory_bytes() > max) {
+            return Err(BacklogError::Full);
+        }
+        Ok(())
+    }
+
+    fn deliver(&mut self) -> io::Result<()> {
+        while let Ok(permit) = self.queue.try_reserve()
+            && let Some(chunk) = self.spool.pop()?
+        {
+            let end = self.ends.pop_front().expect("each chunk has an end");
+            permit.send(Next::Changes(chunk, end));
+        }
+        Ok(())
+    }
+}
+
+struct Unpark(Thread);
+
+impl Wake for Unpark {
+    fn wake(self: Arc<Self>) {
+        self.0.unpark();
+    }
+}

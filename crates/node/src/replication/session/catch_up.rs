@@ -1,0 +1,169 @@
+//! The changes that have waited during a snapshot, until the replica has caught up with them.
+//!
+//! A tool's link goes on like this for good. Writers never slow down for it, so a burst or an outage of
+//! its storage would otherwise cost it its position.
+
+use std::cell::Cell;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use slotward_node_base::platform::clock;
+use slotward_node_base::services::copies::{CopyKind, CopyProgress, CopySample};
+use slotward_node_base::services::snapshot_size::SnapshotSize;
+use slotward_replication::{LogReader, push_stream_header};
+use slotward_types::ReplOffset;
+
+use super::{Session, SessionError, count_written};
+use crate::node::Node;
+use crate::replication::copy::{Backlog, BacklogStatus, CHUNK_BYTES, Next};
+use crate::replication::output::Output;
+use crate::replication::pacing::FullSyncPacer;
+use crate::state::replicas::Replica;
+
+/// How often the progress and the write limit are updated during a snapshot.
+const UPDATE_INTERVAL: Duration = Duration::from_millis(20);
+
+/// A link's backlog and progress.
+pub(super) struct Transfer {
+    node: Arc<Node>,
+    replica: Arc<Replica>,
+    /// `None` if the peer wants only the snapshot.
+    backlog: Option<Backlog<LogReader>>,
+    /// `None` once the peer has caught up.
+    progress: Option<Arc<CopyProgress>>,
+    start: ReplOffset,
+    sent_offset: ReplOffset,
+    sent_bytes: Rc<Cell<u64>>,
+}
+
+impl Transfer {
+    /// Starts to collect the changes from the reader's position on.
+    pub(super) fn start(session: &Session, reader: LogReader) -> Result<Transfer, SessionError> {
+        let Session { node, replica, .. } = session;
+        let start = reader.position();
+        let backlog = (!replica.peer.rdb_only).then(|| Backlog::start(node, reader)).transpose()?;
+        let kind = if replica.is_follower { CopyKind::FullSync } else { CopyKind::Backup };
+        let peer = match replica.peer.listening_port {
+            0 => session.connection.client.address(),
+            port => format!("{}:{port}", replica.ip),
+        };
+        Ok(Transfer {
+            node: node.clone(),
+            replica: replica.clone(),
+            backlog,
+            progress: Some(node.replication.copies.register(kind, peer)),
+            start,
+            sent_offset: start,
+            sent_bytes: session.sent_bytes.clone(),
+        })
+    }
+
+    /// The offset up to which the peer has got the changes.
+    pub(super) fn sent_offset(&self) -> ReplOffset {
+        self.sent_offset
+    }
+
+    /// Reports the progress and paces writers while the snapshot is sent and loaded. Returns only if
+    /// the changes are lost, without which the snapshot is of no use.
+    pub(super) async fn watch_snapshot(&self, size: &SnapshotSize) -> SessionError {
+        let status = self.backlog.as_ref().map(Backlog::status);
+        let mut pacer = FullSyncPacer::new(self.start);
+        loop {
+            self.record(Some(size.expected_bytes().saturating_sub(self.sent_bytes.get())));
+            if let Some((status, progress)) = status.as_deref().zip(self.progress.as_ref()) {
+                if let Some(error) = status.error.get() {
+                    return error.clone().into();
+                }
+                let time_left = progress.report().snapshot_time_left();
+                pacer.update(&self.node, &self.replica, status, time_left);
+            }
+            tokio::time::sleep(UPDATE_INTERVAL).await;
+        }
+    }
+
+    fn waiting_bytes(&self) -> u64 {
+        self.node.replication.offset().0.saturating_sub(self.sent_offset.0)
+    }
+
+    fn record(&self, snapshot_left_bytes: Option<u64>) {
+        let Some(progress) = &self.progress else { return };
+        let mut sample = CopySample {
+            sent_bytes: self.sent_bytes.get(),
+            snapshot_left_bytes,
+            ..CopySample::default()
+        };
+        if let Some(status) = self.backlog.as_ref().map(Backlog::status) {
+            let BacklogStatus { total_bytes, disk_bytes, .. } = &*status;
+            sample.written_bytes = total_bytes.load(Ordering::Relaxed);
+            sample.waiting_bytes = self.waiting_bytes();
+            sample.spooled_bytes = disk_bytes.load(Ordering::Relaxed);
+        }
+        progress.record(clock::boot_now(), sample);
+    }
+
+    /// Reports the progress of the changes, until few of them wait.
+    fn on_progress(&mut self) {
+        self.record(None);
+        if self.waiting_bytes() < CHUNK_BYTES as u64 {
+            self.progress = None;
+        }
+    }
+}
+
+impl Session {
+    /// Sends the backlog. Returns the log's reader once a replica has caught up.
+    pub(super) async fn catch_up(
+        &mut self,
+        mut transfer: Transfer,
+    ) -> Result<LogReader, SessionError> {
+        let framed = self.replica.peer.member.is_some();
+        let mut out = Output::default();
+        if !self.replica.peer.is_copy_only {
+            transfer.backlog.iter().for_each(Backlog::return_reader);
+        }
+        transfer.on_progress();
+        loop {
+            if framed && out.is_empty() {
+                self.push_lease_ping(&mut out);
+            }
+            let stream = &self.connection.stream;
+            let backlog = transfer.backlog.as_mut().expect("the peer follows the log");
+            tokio::select! {
+                ready = stream.readable() => {
+                    ready?;
+                    self.receive()?;
+                }
+                ready = stream.writable(), if !out.is_empty() => {
+                    ready?;
+                    self.on_written(count_written(out.write_to(stream))?);
+                    // The backlog may have gigabytes, and the worker's clients go first.
+                    tokio::task::yield_now().await;
+                }
+                next = backlog.next(), if out.is_empty() => {
+                    let (changes, end) = match next? {
+                        Next::Changes(changes, end) => (changes, end),
+                        Next::Reader(reader) => return Ok(reader),
+                    };
+                    // As in `fill`: the changes may be from under a new replication ID.
+                    self.check_disconnect()?;
+                    if framed {
+                        push_stream_header(&mut out.tail, changes.len());
+                    }
+                    out.tail.extend_from_slice(&changes);
+                    if let Some(pacer) = &mut self.pacer {
+                        pacer.on_sent(end);
+                    }
+                    transfer.sent_offset = end;
+                    transfer.on_progress();
+                }
+                () = self.replica.notify.notified() => self.check_disconnect()?,
+                _ = self.ticks.tick() => {
+                    self.check_peer()?;
+                    transfer.on_progress();
+                }
+            }
+        }
+    }
+}
