@@ -5,12 +5,16 @@ use std::sync::Arc;
 
 use crate::disk::{Disk, FileSink};
 
+/// Bytes between fsyncs. One fsync of a whole large file would hold up those of the AOF.
+const SYNC_BYTES: usize = 32 << 20;
+
 /// A temporary file that will replace another. A crash or error before [`Replacement::commit`]
 /// leaves the old file. Dropping it uncommitted removes it.
 pub struct Replacement {
     disk: Arc<dyn Disk>,
     sink: Option<Box<dyn FileSink>>,
     temp_name: String,
+    unsynced_bytes: usize,
 }
 
 /// Removes a file left by a failed attempt. After a failed fsync, a truncated file is not as
@@ -30,14 +34,20 @@ impl Replacement {
     pub fn begin(disk: Arc<dyn Disk>, temp_name: &str) -> io::Result<Replacement> {
         remove_leftover(&*disk, temp_name)?;
         let sink = disk.create(temp_name)?;
-        Ok(Replacement { disk, sink: Some(sink), temp_name: temp_name.to_owned() })
+        Ok(Replacement {
+            disk,
+            sink: Some(sink),
+            temp_name: temp_name.to_owned(),
+            unsynced_bytes: 0,
+        })
     }
 
-    /// Fsyncs the data written so far. Periodic calls keep the final fsync short.
+    /// Fsyncs the data written so far.
     ///
     /// # Errors
     /// On an I/O error. The replacement must then be dropped.
     pub fn sync(&mut self) -> io::Result<()> {
+        self.unsynced_bytes = 0;
         self.sink.as_mut().expect("sink is open until commit").sync()
     }
 
@@ -68,7 +78,12 @@ impl Replacement {
 
 impl Write for Replacement {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.sink.as_mut().expect("sink is open until commit").write(bytes)
+        if self.unsynced_bytes >= SYNC_BYTES {
+            self.sync()?;
+        }
+        let written = self.sink.as_mut().expect("sink is open until commit").write(bytes)?;
+        self.unsynced_bytes += written;
+        Ok(written)
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -102,6 +117,18 @@ mod tests {
         let disk = MemoryDisk::new();
         disk.put("kept", b"old");
         disk
+    }
+
+    #[test]
+    fn a_large_file_is_synced_as_it_grows() {
+        let disk = MemoryDisk::new();
+        let mut file = Replacement::begin(Arc::new(disk.clone()), "temp").unwrap();
+        let mut calls_for = |len: usize| {
+            let before = disk.calls();
+            file.write_all(&vec![0; len]).unwrap();
+            disk.calls() - before
+        };
+        assert_eq!([SYNC_BYTES, 1, 1].map(&mut calls_for), [1, 2, 1]);
     }
 
     #[test]

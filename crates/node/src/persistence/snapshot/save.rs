@@ -14,8 +14,6 @@ use crate::node::Node;
 
 /// Chunks queued for the disk before the snapshot thread blocks.
 const QUEUED_CHUNKS_MAX: usize = 8;
-/// Bytes between incremental fsyncs, which keep the final fsync short.
-const SYNC_BYTES: usize = 32 << 20;
 /// Bytes per write call. Small, because the kernel may not preempt a write.
 const WRITE_BYTES: usize = 64 << 10;
 
@@ -177,17 +175,11 @@ fn write(snapshot: Snapshot, target: &SaveTarget, temp_name: &str) -> io::Result
 
 fn write_chunks(mut file: Replacement, chunks: mpsc::Receiver<Vec<u8>>) -> io::Result<Replacement> {
     allow_preemption();
-    let mut unsynced_bytes = 0;
     let mut yielder = Yielder::new();
     for chunk in chunks {
         for piece in chunk.chunks(WRITE_BYTES) {
             file.write_all(piece)?;
             yielder.maybe_yield();
-        }
-        unsynced_bytes += chunk.len();
-        if unsynced_bytes >= SYNC_BYTES {
-            file.sync()?;
-            unsynced_bytes = 0;
         }
     }
     Ok(file)
