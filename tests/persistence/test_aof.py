@@ -285,6 +285,20 @@ def test_copies_on_disk_are_counted(tmp_path):
         client.execute_command("WAITAOF", 1, 0, 0)
 
 
+def test_a_full_sync_cancels_the_rewrite_of_the_data_that_it_replaces(tmp_path):
+    master = node(tmp_path).start()
+    master.call("SET", "new", "x")
+    replica = node(tmp_path, *LOG, "--rollback-files", "no").start()
+    fill(replica, 1000)
+    replica.call("CONFIG", "SET", "rdb-key-save-delay", 200_000)
+    replica.call("BGREWRITEAOF")
+    replica.call("REPLICAOF", HOST, master.port)
+    eventually(lambda: linked(replica), "the replica to follow")
+    eventually(lambda: ".1.base.rdb" not in str(manifest(replica)), "a base with the master's data", 10)
+    rewritten(replica)
+    assert replica.call("KEYS", "*") == ["new"]
+
+
 def test_a_replica_keeps_its_masters_log(tmp_path):
     master = node(tmp_path).start()
     fill(master)

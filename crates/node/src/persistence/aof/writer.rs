@@ -230,6 +230,10 @@ impl Writer {
         }
         if self.read_commands(to, id).is_err() {
             tracing::info!("the data set was replaced, or the AOF fell behind: restarting it");
+            // Its base would be outdated, and the one that is needed cannot begin before it ends.
+            if let Some(running) = &self.node.persistence.aof.rewrites.lock().running {
+                running.progress.stop();
+            }
             self.detach();
             self.node.persistence.aof.set_phase(Phase::Starting);
             return false;
