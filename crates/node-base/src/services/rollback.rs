@@ -140,10 +140,23 @@ fn is_expired(
         && known_seconds >= seconds_max.min(KNOWN_SECONDS_MIN)
 }
 
+/// Whether the names differ only in their times, and in that the first has commands.
+fn is_pair(writes: &RollbackFile, keys: &RollbackFile) -> bool {
+    fn label<'f>(file: &'f RollbackFile, extension: &str) -> Option<&'f str> {
+        Some(file.name.strip_suffix(extension)?.split_once('-')?.1)
+    }
+    label(writes, ".aof").is_some_and(|first| Some(first) == label(keys, ".rdb"))
+}
+
 /// The number of oldest files to remove: the `expired` ones, and those beyond the size limit.
 fn excess_count(files: &[RollbackFile], expired: usize, bytes_max: u64) -> usize {
+    // A region's lost writes and the keys of its replaced slots are two files of one rollback.
+    let newest_count = match files {
+        [.., writes, keys] if is_pair(writes, keys) => 2,
+        _ => 1,
+    };
     let mut excess = expired;
-    while excess + 1 < files.len()
+    while excess + newest_count < files.len()
         && files[excess..].iter().map(|file| file.bytes).sum::<u64>() > bytes_max
     {
         excess += 1;
@@ -229,6 +242,15 @@ mod tests {
         ] {
             assert_eq!(excess_count(&files, expired, bytes_max), excess, "{why}");
         }
+    }
+
+    #[test]
+    fn a_large_data_set_does_not_displace_the_writes_of_its_own_rollback() {
+        let excess = |names: [&str; 3]| {
+            excess_count(&names.map(|name| RollbackFile { name: name.into(), ..file() }), 0, 1)
+        };
+        assert_eq!(excess(["1-tail-7-a.aof", "2-region-7-b.aof", "3-region-7-b.rdb"]), 1);
+        assert_eq!(excess(["1-tail-7-a.aof", "2-region-7-b.aof", "3-region-7-c.rdb"]), 2);
     }
 
     #[test]

@@ -11,8 +11,8 @@ use crate::persistence::aof;
 use crate::persistence::rollback::{self, Cause, RollbackWriter};
 use crate::state::replication::NO_EPOCH;
 
-/// Maximum size of a tail copied from the backlog.
-const TAIL_BYTES_MAX: u64 = 256 << 20;
+/// Bytes read from the backlog at a time.
+const CHUNK_BYTES: usize = 1 << 20;
 /// The offset of data that was loaded from files without a replication position.
 const NO_POSITION: ReplOffset = ReplOffset(0);
 /// The start of a `SELECT`, as the log encodes it.
@@ -126,17 +126,25 @@ fn divergence(node: &Node, local: Resume, master: Resume) -> Divergence {
 fn copy_backlog(node: &Node, from: ReplOffset, out: &mut RollbackWriter) -> anyhow::Result<bool> {
     let log = &node.replication.log;
     let local = log.resume_position();
-    let mut bytes = Vec::new();
-    let reader = log
-        .attach(Resume { id: local.id, next: from })
-        .filter(|_| local.next.0 - from.0 <= TAIL_BYTES_MAX);
-    if reader.is_none_or(|mut reader| reader.read(usize::MAX, &mut bytes).is_err()) {
+    let Some(mut reader) = log.attach(Resume { id: local.id, next: from }) else {
         return Ok(false);
-    }
+    };
     let databases = node.keyspace.databases();
+    let mut search = SelectSearch::default();
+    let mut chunk = Vec::new();
+    if databases > 1 {
+        let Some(mut ahead) = log.attach(Resume { id: local.id, next: from }) else {
+            return Ok(false);
+        };
+        while search.found_at.is_none() && ahead.lag_bytes() > 0 {
+            chunk.clear();
+            let Ok(1..) = ahead.read(CHUNK_BYTES, &mut chunk) else { return Ok(false) };
+            search.feed(&chunk);
+        }
+    }
     // The log knows only the database selected at its end. That is also the one at `from` if the
     // tail has no `SELECT`. If the tail begins with one, any database will do.
-    let db = match memchr::memmem::find(&bytes, SELECT) {
+    let db = match search.found_at {
         _ if databases == 1 => Some(0),
         Some(0) => Some(0),
         Some(_) => None,
@@ -145,9 +153,52 @@ fn copy_backlog(node: &Node, from: ReplOffset, out: &mut RollbackWriter) -> anyh
     let Some(db) = db else { return Ok(false) };
     let limits = StreamLimits { databases, annotated: false };
     let mut parser = StreamParser::new(from, db, limits);
-    parser.feed(&bytes);
-    while let Ok(Some(unit)) = parser.next_unit() {
-        out.add(&unit)?;
+    loop {
+        chunk.clear();
+        let Ok(1..) = reader.read(CHUNK_BYTES, &mut chunk) else { break };
+        parser.feed(&chunk);
+        loop {
+            match parser.next_unit() {
+                Ok(Some(unit)) => out.add(&unit)?,
+                Ok(None) => break,
+                Err(_) => return Ok(false),
+            }
+        }
     }
     Ok(parser.offset() == local.next)
+}
+
+/// Finds the first `SELECT` in a stream that arrives in chunks.
+#[derive(Default)]
+struct SelectSearch {
+    /// The last bytes, in which one may begin, and the number of bytes before them.
+    window: Vec<u8>,
+    passed: usize,
+    found_at: Option<usize>,
+}
+
+impl SelectSearch {
+    fn feed(&mut self, chunk: &[u8]) {
+        self.window.extend_from_slice(chunk);
+        let found_at = memchr::memmem::find(&self.window, SELECT).map(|at| self.passed + at);
+        self.found_at = self.found_at.or(found_at);
+        let done = self.window.len().saturating_sub(SELECT.len());
+        self.window.drain(..done);
+        self.passed += done;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_select_is_found_across_chunks() {
+        let stream = [&[b'x'; 40], SELECT, b"$1\r\n3\r\n", SELECT].concat();
+        for len in 1..=stream.len() {
+            let mut search = SelectSearch::default();
+            stream.chunks(len).for_each(|chunk| search.feed(chunk));
+            assert_eq!(search.found_at, Some(40), "chunks of {len}");
+        }
+    }
 }
