@@ -3,6 +3,7 @@
 import json
 import os
 import pathlib
+import resource
 import signal
 
 import pytest
@@ -69,6 +70,31 @@ def test_only_slots_whose_writes_left_the_log_are_copied(folder):
             assert east.infos("log_bytes")[0] < 1.5 * 2 ** 20
         wait_equal(east, west)
         assert west.infos("slots_copied") == [16384 + 1]
+
+
+def test_the_log_keeps_the_writes_during_a_copy(folder):
+    with two_regions(folder, (0, 0), follow=False, options=("--region-log-size", "1mb")) as (east, west):
+        (master,) = east.nodes
+        master.call("SET", "old", os.urandom(2 << 20))
+        master.call("CONFIG", "SET", "region-bytes-per-second", 100_000)
+        west.run("follow", "--source", east.source, "--no-wait")
+        eventually(lambda: east.infos("wire_bytes")[0] > 20_000, "the copy to begin")
+        # More than the log holds in memory and on disk together.
+        for _ in range(80):
+            master.call("SET", "new", os.urandom(100_000))
+        master.call("CONFIG", "SET", "region-bytes-per-second", 0)
+        wait_equal(east, west)
+        assert west.infos("slots_copied") == [1]
+        eventually(lambda: east.infos("log_bytes")[0] < 1.5 * 2 ** 20, "the log to return to its limit")
+
+
+def test_a_first_copy_needs_no_disk_space(folder):
+    with two_regions(folder, (0, 0), follow=False) as (east, west):
+        Client(east.nodes[0]).pipeline([["SET", number, os.urandom(10_000)] for number in range(400)])
+        for node in east.nodes + west.nodes:
+            resource.prlimit(node.process.pid, resource.RLIMIT_FSIZE, (1 << 20, 1 << 20))
+        west.run("follow", "--source", east.source, "--no-wait")
+        wait_equal(east, west)
 
 
 def test_a_log_of_large_values_counts_as_full_until_its_limit_is_raised(folder):

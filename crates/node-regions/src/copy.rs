@@ -5,27 +5,28 @@ use std::sync::Arc;
 use anyhow::Context;
 use serde_bytes::ByteBuf;
 use slotward_node::cluster::moves::copy;
+use slotward_node_base::services::regions::log::LogHold;
 use slotward_regions::Region;
 use slotward_topology::SlotRanges;
 use slotward_types::Slot;
 
 use super::connection::Connection;
 use super::master::Master;
+use super::meter::Meter;
 use super::protocol::CopyHeader;
-use super::spool::Spool;
 use super::{definitions, memory};
 
-/// Sends a snapshot of the slots. It goes through a file, so that a slow link causes no
-/// copy-on-write memory.
+/// Sends a snapshot of the slots. Returns a hold on the writes since, which the follower needs next.
 pub(super) async fn send(
     master: Master,
     connection: &Connection,
     follower: &Region,
     slots: &SlotRanges,
-) -> anyhow::Result<()> {
+) -> anyhow::Result<Arc<LogHold>> {
     master.ensure_serves(follower)?;
     let node = &master.node;
-    let mut spool = Spool::new(&master.node)?;
+    let bytes = memory::of_slots(node, slots).await;
+    let hold = node.regions.log.hold();
     // Runs at the snapshot's point in time, so that the positions describe exactly its data.
     let capture = || {
         let owned = slots.slots().filter(|slot| node.tenure(*slot).is_some()).collect();
@@ -37,25 +38,39 @@ pub(super) async fn send(
     let started = copy::begin(node, scanned, Arc::default(), capture).await;
     let (mut parts, (lineages, end, prelude)) =
         started.map(|(copy, captured)| (copy.parts, captured))?;
-    let mut unsent_bytes = 0;
-    spool.write(ByteBuf::from(prelude)).await?;
-    // An empty part marks the end. A closed channel means that the snapshot failed.
-    while let part = parts.recv().await.context("the copy ended early")?
-        && !part.is_empty()
-    {
-        unsent_bytes += part.len() as u64;
-        spool.write(ByteBuf::from(part)).await?;
-    }
-    let header = CopyHeader { lineages, bytes: memory::of_slots(node, slots).await };
     // Rule 1 holds for copies too: the snapshot may contain writes that no replica has yet.
     master.wait_replicated(end.offset).await?;
     master.ensure_serves(follower)?;
-    connection.reply(&header).await?;
-    spool.rewind()?;
-    let transfer = node.regions.stats.backlog.lock().add_copy(slots.count(), unsent_bytes);
-    while let Some(part) = spool.read().await? {
-        connection.reply_with_data(&Some(&part), part.len()).await?;
-        transfer.lock().on_sent(part.len());
-    }
-    connection.reply(&None::<ByteBuf>).await
+    connection.reply(&CopyHeader { lineages, bytes }).await?;
+
+    let transfer = node.regions.stats.backlog.lock().add_copy(slots.count(), bytes);
+    let meter = Meter::default();
+    meter.set_left(bytes);
+    let send_part = async |part: Vec<u8>| {
+        let len = part.len();
+        connection.reply_with_data(&Some(ByteBuf::from(part)), len).await?;
+        transfer.lock().on_sent(len);
+        meter.on_sent(len);
+        anyhow::Ok(())
+    };
+    let sending = async {
+        send_part(prelude).await?;
+        // An empty part marks the end. A closed channel means that the snapshot failed.
+        while let part = parts.recv().await.context("the copy ended early")?
+            && !part.is_empty()
+        {
+            send_part(part).await?;
+        }
+        anyhow::Ok(())
+    };
+    // The writes are assumed to be spread evenly over the slots.
+    let owned_slots = node.shard_slots().count().max(slots.count()).max(1) as u64;
+    let waiting_bytes = || {
+        let written = node.replication.last_write_offset().0.saturating_sub(end.offset.0);
+        written * slots.count() as u64 / owned_slots
+    };
+    meter.report(node, &follower.name, waiting_bytes, sending).await?;
+    master.ensure_serves(follower)?;
+    connection.reply(&None::<ByteBuf>).await?;
+    Ok(hold)
 }

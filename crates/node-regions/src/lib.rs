@@ -20,6 +20,7 @@ mod follower;
 mod master;
 mod members;
 mod memory;
+mod meter;
 mod pairing;
 mod protocol;
 mod replica;

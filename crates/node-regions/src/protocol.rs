@@ -49,7 +49,8 @@ pub(super) enum Request {
     Exchange(Exchange),
     /// Turns the connection into a link with `ToSource` and `ToFollower` messages.
     Link(Region),
-    /// [`CopyHeader`], parts with commands, then `None`.
+    /// [`CopyHeader`], parts with commands, then `None`. The region log keeps the writes since
+    /// the copy until the connection closes.
     Copy(Region, SlotRanges),
     /// An encoded request of `slotward_verify`. Its encoded response.
     Verify(ByteBuf),

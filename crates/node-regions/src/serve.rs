@@ -149,6 +149,8 @@ async fn handle_requests(
     connection: &mut Connection,
 ) -> anyhow::Result<(Envelope, Purpose)> {
     connection.reply(&()).await?;
+    // A follower keeps the connection of a copy open until it has the writes since.
+    let mut log_hold = None;
     loop {
         match connection.receive().await? {
             Request::NodeStatus => connection.reply(&status::node_status(node)).await,
@@ -190,7 +192,8 @@ async fn handle_requests(
             Request::AttachV1(from) => return Ok((from.into(), Purpose::Link)),
             Request::Attach(envelope, purpose) => return Ok((envelope, purpose)),
             Request::Copy(follower, slots) => {
-                copy::send(Master::new(node)?, connection, &follower, &slots).await
+                let sent = copy::send(Master::new(node)?, connection, &follower, &slots).await;
+                sent.map(|hold| drop(log_hold.replace(hold)))
             }
         }?;
     }

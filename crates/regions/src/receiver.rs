@@ -471,6 +471,21 @@ impl Receiver {
         self.steady.as_ref().map_or(state.fresh_as_of, |steady| steady.fresh_as_of(state))
     }
 
+    /// Whether a slot of a copy that ended at `ended_at` still needs earlier units of the source.
+    pub fn is_catching_up(&self, job: &CopyJob, ended_at: Millis) -> bool {
+        job.0.iter().any(|(slot, tenure)| {
+            let state = self.slots.get(slot.index()).and_then(Option::as_ref);
+            let may_resume = state.is_some_and(|state| {
+                state.tenure == *tenure
+                    && matches!(
+                        state.phase,
+                        Phase::Idle | Phase::Requested { .. } | Phase::Streaming(_)
+                    )
+            });
+            may_resume && self.fresh_as_of(*slot, Some(*tenure)) < Some(ended_at)
+        })
+    }
+
     /// The earliest [`Receiver::fresh_as_of`] of all owned slots, or `now` if there are none.
     pub fn oldest(&self, now: Millis) -> Option<Millis> {
         if let Some(steady) = &self.steady {

@@ -24,6 +24,7 @@ use super::session::Session;
 use super::slot_access::{self, Hold, LOCK_TIMEOUT, SHORT_SLOTS_MAX, lock_all};
 use super::{messages, room};
 use crate::connection::Connection;
+use crate::meter::Meter;
 
 /// The interval at which changed slots are sent. A slow link gets fewer, larger deltas.
 const SEND_INTERVAL: Duration = Duration::from_millis(10);
@@ -134,7 +135,11 @@ impl Link<'_> {
         let due = self.lacking_slots();
         let has_copies = due.iter().any(|slot| self.sender.lock().is_copy_due(*slot));
         let is_ordered = session.keeps_order() && !has_copies;
-        let first = self.pass(due, is_ordered, 0).await?;
+        let first = if has_copies {
+            self.copy_pass(due).await?
+        } else {
+            self.pass(due, is_ordered, 0, None).await?
+        };
         if is_ordered && !self.complete_step(first).await? {
             return self.flush(Framing::Open).await;
         }
@@ -169,15 +174,26 @@ impl Link<'_> {
         self.sender.lock().lacking_slots(session.metadata(), |slot| session.node.owns(slot))
     }
 
+    /// A pass with whole slots. Writes meanwhile change later deltas, so none waits for it.
+    async fn copy_pass(&mut self, due: Vec<Slot>) -> anyhow::Result<Pass> {
+        let session = self.session.clone();
+        let peer = session.peers.iter().find(|peer| peer.id == self.peer);
+        let name = peer.map_or("", |peer| &peer.name);
+        let meter = Meter::default();
+        meter.report(&session.node, name, || 0, self.pass(due, false, 0, Some(&meter))).await
+    }
+
     /// Builds the deltas of these slots, one at a time. Sends them whenever more than `buffer` bytes wait.
     async fn pass(
         &mut self,
         due: Vec<Slot>,
         is_ordered: bool,
         buffer: usize,
+        meter: Option<&Meter>,
     ) -> anyhow::Result<Pass> {
         let session = self.session.clone();
         let mut pass = Pass { bytes: 0, is_complete: true };
+        let count = due.len();
         for (index, slot) in due.into_iter().enumerate() {
             // In a cluster, the other slots need not wait for a merge.
             let is_skipped = !is_ordered && session.is_busy(slot);
@@ -186,7 +202,13 @@ impl Link<'_> {
                 pass.is_complete = false;
                 continue;
             };
-            pass.bytes += self.add_delta(&mut Hold::new(&session.node, barrier), guard).await?;
+            let bytes = self.add_delta(&mut Hold::new(&session.node, barrier), guard).await?;
+            pass.bytes += bytes;
+            if let Some(meter) = meter {
+                let done = index + 1;
+                meter.on_sent(bytes);
+                meter.set_left((pass.bytes / done * (count - done)) as u64);
+            }
             if self.queued_bytes > buffer {
                 self.send_queued(is_ordered).await?;
             } else if (index + 1) % SHORT_SLOTS_MAX == 0 {
@@ -203,7 +225,7 @@ impl Link<'_> {
         let mut bytes_before = usize::MAX;
         while pass.is_complete && pass.bytes > QUICK_PASS_BYTES {
             let due = self.lacking_slots();
-            pass = self.pass(due, true, room::step_bytes_max(&self.session.node)).await?;
+            pass = self.pass(due, true, room::step_bytes_max(&self.session.node), None).await?;
             if pass.bytes > std::mem::replace(&mut bytes_before, pass.bytes) / 4 * 3 {
                 break;
             }

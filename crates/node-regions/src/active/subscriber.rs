@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::Context;
 use serde_bytes::ByteBuf;
 use slotward_crdt::{Batch, Delta, LinkId, RegionId, Subscription};
+use slotward_node::execution::replica_lag;
 use slotward_node::replication::verify;
 use slotward_node_base::platform::clock;
 use slotward_node_base::platform::working_memory::WorkingMemory;
@@ -191,6 +192,7 @@ impl Session {
         for batch in &mut batches {
             deltas.extend(batch.deltas.drain(..).map(|delta| (batch.serial, delta)));
         }
+        let has_deltas = !deltas.is_empty();
         let is_one_step = self.keeps_order();
         let count = if is_one_step { usize::MAX } else { DELTAS_PER_MERGE };
         let mut deltas = deltas.into_iter();
@@ -207,6 +209,9 @@ impl Session {
             let owned = if may_advance { self.idle_slots() } else { SlotRanges::new() };
             let note = peer.receiver.borrow_mut().finish(link, batch, &owned, self.metadata());
             note.into_iter().for_each(|note| self.node.log_note(note));
+        }
+        if has_deltas {
+            replica_lag::wait_for_followers(&self.node).await;
         }
         self.wait_for_disk().await
     }

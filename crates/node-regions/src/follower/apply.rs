@@ -9,6 +9,7 @@ use slotward_commands::{CommandLookup, Flags};
 use slotward_keyspace::DbIndex;
 use slotward_node::Node;
 use slotward_node::execution::apply::{Applier, ApplyError, BatchApplier, slot_of_unit};
+use slotward_node::execution::replica_lag;
 use slotward_node_base::platform::clock;
 use slotward_regions::{Block, Entry, LinkId, Record, Scope};
 use slotward_replication::{StreamParser, Unit};
@@ -94,6 +95,13 @@ impl Follower {
         tokio::task::yield_now().await;
     }
 
+    /// Yields, and waits for whatever reads the log and has fallen behind. Call with no lock held.
+    pub(super) async fn wait_for_log_readers(&self) {
+        self.yield_now().await;
+        self.node.wait_for_counter().await;
+        replica_lag::wait_for_followers(&self.node).await;
+    }
+
     pub(super) fn append(&self, commands: &[(DbIndex, Args<'_>)]) {
         self.node.replication.append_timestamp(clock::unix_now());
         self.node.replication.append(slot_of_unit(&self.node, commands), commands);
@@ -125,8 +133,7 @@ impl Follower {
                 self.yield_now().await;
             }
         }
-        self.yield_now().await;
-        self.node.wait_for_counter().await;
+        self.wait_for_log_readers().await;
         Ok(())
     }
 

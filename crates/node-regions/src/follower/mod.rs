@@ -50,6 +50,8 @@ pub(super) struct Follower {
     owned: RefCell<SlotRanges>,
     /// The size of the last copy that did not fit, and when it was refused.
     refused_copy: Cell<Option<(u64, Instant)>>,
+    /// Whether the disk has had no room for a copy.
+    lacks_disk: Cell<bool>,
     /// Copies are installed one at a time, so that each sees the memory of the previous ones.
     installing: tokio::sync::Mutex<()>,
     /// The last logged reason for stopping slots.
@@ -69,6 +71,7 @@ impl Follower {
             running_batches: Cell::default(),
             owned: RefCell::default(),
             refused_copy: Cell::default(),
+            lacks_disk: Cell::default(),
             installing: tokio::sync::Mutex::default(),
             last_stop: RefCell::default(),
         });

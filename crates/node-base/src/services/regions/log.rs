@@ -4,8 +4,8 @@
 //! neither fsync nor truncation.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 use slotward_config::Settings;
@@ -61,6 +61,12 @@ impl Tail {
     }
 }
 
+/// While it lives, `region-log-size` removes none of the units that were logged after it was taken.
+pub struct LogHold {
+    /// The creation time of the oldest segment that may have such units.
+    first_segment: i64,
+}
+
 /// The units that this node has counted.
 #[derive(Default)]
 pub struct RegionLog {
@@ -68,6 +74,7 @@ pub struct RegionLog {
     appended: Notify,
     writer: Mutex<SegmentWriter>,
     is_discarded: AtomicBool,
+    holds: Mutex<Vec<Weak<LogHold>>>,
     /// The log's use of the disk.
     pub usage: Mutex<Usage>,
 }
@@ -106,6 +113,19 @@ impl RegionLog {
         self.tail.lock().blocks.iter().cloned().collect()
     }
 
+    /// Keeps the units from now on, as far as the disk has room.
+    pub fn hold(&self) -> Arc<LogHold> {
+        let hold = Arc::new(LogHold { first_segment: self.usage.lock().newest });
+        self.holds.lock().push(Arc::downgrade(&hold));
+        hold
+    }
+
+    fn first_held_segment(&self) -> Option<i64> {
+        let mut holds = self.holds.lock();
+        holds.retain(|hold| hold.strong_count() > 0);
+        holds.iter().filter_map(Weak::upgrade).map(|hold| hold.first_segment).min()
+    }
+
     /// Empties the log. The next flush removes the files.
     pub fn discard(&self) {
         let mut tail = self.tail.lock();
@@ -127,7 +147,8 @@ impl RegionLog {
                 tail.end(),
             )
         };
-        let usage = writer.write(settings, blocks.iter().map(|logged| &logged.block));
+        let blocks = blocks.iter().map(|logged| &logged.block);
+        let usage = writer.write(settings, self.first_held_segment(), blocks);
         *self.usage.lock() = usage;
         let mut tail = self.tail.lock();
         tail.written = tail.written.max(end);

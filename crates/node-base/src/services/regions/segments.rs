@@ -26,6 +26,8 @@ use crate::platform::clock;
 const SEGMENT_BYTES_MAX: u64 = 16 << 20;
 /// Segments shrink so that a small log has at least this many.
 const SEGMENTS_MIN: u64 = 8;
+/// Segments removed at a time. New blocks wait meanwhile, and are dropped if that takes long.
+const REMOVALS_MAX: usize = 16;
 
 type Index = BTreeMap<Slot, CountRange>;
 
@@ -64,6 +66,8 @@ pub struct Usage {
     pub bytes_max: u64,
     /// The size before the last removal.
     trimmed_at: u64,
+    /// The creation time of the newest segment.
+    pub(super) newest: i64,
     /// The time of the oldest write.
     pub oldest: Option<UnixMillis>,
     /// Why the log cannot be written, if so.
@@ -84,6 +88,12 @@ fn directory(settings: &Settings) -> PathBuf {
 
 fn path(settings: &Settings, created: i64, extension: &str) -> PathBuf {
     directory(settings).join(format!("{created}.{extension}"))
+}
+
+/// The free space in `dir`, or the maximum if it is unknown.
+pub fn free_bytes(settings: &Settings) -> u64 {
+    rustix::fs::statvfs(&*settings.dir)
+        .map_or(u64::MAX, |disk| disk.f_bavail.saturating_mul(disk.f_frsize))
 }
 
 /// All segments and indexes.
@@ -153,13 +163,41 @@ struct OpenSegment {
     counts: Vec<CountRange>,
 }
 
+/// The size of the log beyond which a segment is removed.
+#[derive(Clone, Copy)]
+struct Retention {
+    /// The limit for a segment that no copy needs.
+    bytes_max: u64,
+    /// The limit that the disk sets.
+    held_bytes_max: u64,
+    first_held: Option<i64>,
+}
+
+impl Retention {
+    /// The number of oldest segments to remove. The newest always stays.
+    fn excess_count(self, segments: &VecDeque<(i64, u64)>) -> usize {
+        let mut bytes: u64 = segments.iter().map(|(_, len)| len).sum();
+        let is_excess = |(created, len): &&(i64, u64)| {
+            let is_held = self.first_held.is_some_and(|first| *created >= first);
+            let bytes_max = if is_held { self.held_bytes_max } else { self.bytes_max };
+            let is_excess = bytes > bytes_max;
+            bytes -= len;
+            is_excess
+        };
+        segments.iter().take(segments.len().saturating_sub(1)).take_while(is_excess).count()
+    }
+}
+
 /// Appends to the newest segment, and removes the oldest.
 #[derive(Default)]
 pub(super) struct SegmentWriter {
     open: Option<OpenSegment>,
     /// The limit that `usage` was computed for.
     limit: Option<u64>,
-    newest: i64,
+    /// The oldest segment that a copy needs.
+    first_held: Option<i64>,
+    /// Whether the last trim has left segments to remove.
+    has_excess: bool,
     usage: Usage,
 }
 
@@ -168,9 +206,13 @@ impl SegmentWriter {
     pub(super) fn write<'b>(
         &mut self,
         settings: &Settings,
+        first_held: Option<i64>,
         blocks: impl Iterator<Item = &'b Block>,
     ) -> Usage {
-        if self.limit.replace(settings.region_log_size) != Some(settings.region_log_size) {
+        let limit = Some(settings.region_log_size);
+        if self.limit != limit || self.first_held != first_held || self.has_excess {
+            self.limit = limit;
+            self.first_held = first_held;
             self.trim(settings);
         }
         for block in blocks {
@@ -213,8 +255,9 @@ impl SegmentWriter {
     fn create(&mut self, settings: &Settings) -> io::Result<OpenSegment> {
         fs::create_dir_all(directory(settings))?;
         self.trim(settings);
-        let created = clock::unix_now().0.max(self.newest.saturating_add(1));
+        let created = clock::unix_now().0.max(self.usage.newest.saturating_add(1));
         let file = key_store().create(&path(settings, created, "log"))?;
+        self.usage.newest = created;
         self.usage.oldest.get_or_insert(UnixMillis(created));
         Ok(OpenSegment {
             file,
@@ -224,27 +267,25 @@ impl SegmentWriter {
         })
     }
 
-    /// Applies `region-log-size`. The log also leaves as much disk space free as it uses, so that
-    /// it cannot displace snapshots or the AOF.
+    /// Applies `region-log-size` to the segments that no copy needs. The log always leaves as much
+    /// disk space free as it uses, so that it cannot displace snapshots or the AOF.
     fn trim(&mut self, settings: &Settings) {
         let mut segments = list(settings);
-        self.newest = segments.back().map_or(0, |(created, _)| *created);
+        self.usage.newest = segments.back().map_or(0, |(created, _)| *created);
         let mut bytes: u64 = segments.iter().map(|(_, bytes)| bytes).sum();
-        // If the free space is unknown, only `region-log-size` applies.
-        let free = rustix::fs::statvfs(&*settings.dir)
-            .map_or(u64::MAX, |disk| disk.f_bavail.saturating_mul(disk.f_frsize));
-        let bytes_max = settings.region_log_size.min(bytes.midpoint(free));
-        while bytes > bytes_max
-            && segments.len() > 1
-            && let Some((created, len)) = segments.pop_front()
-        {
-            for extension in ["idx", "log"] {
-                // A segment may have no index.
-                let _absent = key_store().remove(&path(settings, created, extension));
-            }
+        let held_bytes_max = bytes.midpoint(free_bytes(settings));
+        let bytes_max = settings.region_log_size.min(held_bytes_max);
+        let retention = Retention { bytes_max, held_bytes_max, first_held: self.first_held };
+        let excess = retention.excess_count(&segments);
+        let mut has_removed = false;
+        for (created, len) in segments.drain(..excess.min(REMOVALS_MAX)) {
+            // A segment may have no index.
+            let _absent = key_store().remove(&path(settings, created, "idx"));
+            has_removed |= key_store().remove(&path(settings, created, "log")).is_ok();
             self.usage.trimmed_at = bytes;
             bytes -= len;
         }
+        self.has_excess = has_removed && excess > REMOVALS_MAX;
         let oldest = segments.front().map(|(created, _)| UnixMillis(*created));
         self.usage = Usage { bytes, bytes_max, oldest, ..std::mem::take(&mut self.usage) };
     }
@@ -258,6 +299,26 @@ impl SegmentWriter {
             && error.kind() != io::ErrorKind::NotFound
         {
             tracing::warn!("cannot remove the region log: {error}");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn segments_that_a_copy_needs_yield_only_to_the_disk() {
+        let segments = (1..=10).map(|created| (created, 100)).collect();
+        for (why, bytes_max, held_bytes_max, first_held, excess) in [
+            ("no copy", 300, 5000, None, 7),
+            ("the newest stays", 1, 5000, None, 9),
+            ("a long copy", 300, 5000, Some(3), 2),
+            ("a copy within the limit", 300, 5000, Some(9), 7),
+            ("the disk is full", 300, 500, Some(3), 5),
+        ] {
+            let retention = Retention { bytes_max, held_bytes_max, first_held };
+            assert_eq!(retention.excess_count(&segments), excess, "{why}");
         }
     }
 }
