@@ -5,7 +5,6 @@ import contextlib
 import json
 import os
 import pathlib
-import socket
 import subprocess
 import threading
 import time
@@ -17,6 +16,7 @@ import yaml
 
 from support import harness
 from support.harness import HOST, ROOT, eventually, free_port
+from support.slow_link import SlowLink
 
 harness.need("prometheus")
 # An alert waits for a minute before it fires.
@@ -176,30 +176,6 @@ def test_a_full_disk_has_its_alerts(tmp_path):
         prometheus.wait_for({"DiskFails", "WritesRefused"}, "a full disk")
 
 
-class SlowLink:
-    """A port that leads to another. Each connection brings back at most so many bytes a second."""
-
-    def __init__(self, target, bytes_per_second):
-        self.port = free_port()
-        self.listener = socket.create_server((HOST, self.port))
-        threading.Thread(target=self._accept, args=(target, bytes_per_second), daemon=True).start()
-
-    def _accept(self, target, bytes_per_second):
-        while self.listener.fileno() >= 0:
-            with contextlib.suppress(OSError):
-                near = self.listener.accept()[0]
-                far = socket.create_connection((HOST, target))
-                for ends in [(near, far, float("inf")), (far, near, bytes_per_second)]:
-                    threading.Thread(target=self._carry, args=ends, daemon=True).start()
-
-    @staticmethod
-    def _carry(source, sink, bytes_per_second):
-        with contextlib.suppress(OSError), source, sink:
-            while piece := source.recv(4096):
-                sink.sendall(piece)
-                time.sleep(len(piece) / bytes_per_second)
-
-
 def test_a_replica_behind_a_slow_link_has_its_alert(tmp_path):
     group = harness.PlainGroup(tmp_path, nodes=2)
     master, replica = group.nodes
@@ -213,7 +189,7 @@ def test_a_replica_behind_a_slow_link_has_its_alert(tmp_path):
             client.set("key", "x" * 20_000)
 
     with contextlib.ExitStack() as ending:
-        ending.callback(link.listener.close)
+        ending.enter_context(link)
         ending.callback(group.kill)
         for process in [*group.sentinels, master]:
             process.start()

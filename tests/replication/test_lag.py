@@ -2,13 +2,14 @@
 
 import contextlib
 import signal
-import socket
 import threading
 import time
 
 from support.harness import HOST, PlainGroup, eventually
+from support.heavy_writes import MB, keys, overwrite, repeating
 from support.resp import Connection, Status, encode
 from support.shards import in_sync_replicas, pair
+from support.slow_link import SlowLink
 
 BUFFER_LIMIT = ("--client-output-buffer-limit", "replica 8mb 0 0")
 VALUE = "x" * 100_000
@@ -33,25 +34,6 @@ def starved(node):
         thread.join()
 
 
-@contextlib.contextmanager
-def slow_link(master):
-    """A port that leads to the master, and passes 64 KiB per 5 ms from it."""
-    def copy(source, target, pause_s):
-        with contextlib.suppress(OSError), source:
-            while chunk := source.recv(64 << 10):
-                target.sendall(chunk)
-                time.sleep(pause_s)
-
-    def accept(listener):
-        with contextlib.suppress(OSError):
-            replica, upstream = listener.accept()[0], socket.create_connection((HOST, master.port))
-            threading.Thread(target=copy, args=(replica, upstream, 0), daemon=True).start()
-            copy(upstream, replica, 0.005)
-    with socket.create_server((HOST, 0)) as listener:
-        threading.Thread(target=accept, args=(listener,), daemon=True).start()
-        yield listener.getsockname()[1]
-
-
 def write(master, count):
     client = Connection(master.port)
     for number in range(count):
@@ -60,13 +42,48 @@ def write(master, count):
 
 def test_writes_faster_than_a_replica_cause_no_full_sync(start_node):
     master = start_node(*BUFFER_LIMIT, "--repl-backlog-size", "1mb")
-    with slow_link(master) as port:
-        start_node("--replicaof", HOST, port)
+    with SlowLink(master.port, 12 * MB) as link:
+        start_node("--replicaof", HOST, link.port)
         master.wait_replicated(1)
         write(master, 400)
         assert "too far behind" not in master.log
         master.wait_replicated(1)
     assert master.info("stats")["slotward_repl_throttled_writes"] > 0
+
+
+def test_hundreds_of_writers_with_large_values_cause_no_full_sync(start_node):
+    master = start_node(*BUFFER_LIMIT, "--repl-backlog-size", "1mb")
+    with SlowLink(master.port, 25 * MB) as link, contextlib.ExitStack() as ending:
+        start_node("--replicaof", HOST, link.port)
+        master.wait_replicated(1)
+        clients = [ending.enter_context(contextlib.closing(Connection(master.port))) for _ in range(400)]
+        request = encode(("SET", "key", VALUE))
+        for client in clients:
+            client.send(request)
+        assert all(client.read() == Status(b"OK") for client in clients)
+        master.wait_replicated(1)
+    assert master.info("stats")["sync_full"] == 1
+
+
+def test_a_paced_replica_becomes_promotable_again_after_a_pause(folder):
+    group = PlainGroup(folder, nodes=2, options=("--repl-max-lag", 3), sentinel_count=1)
+    master, replica = group.nodes
+    with SlowLink(master.port, 6 * MB) as link, contextlib.ExitStack() as ending:
+        ending.callback(group.kill)
+        master.command += ["--announce-port", str(link.port)]
+        for process in (*group.sentinels, master):
+            process.start()
+        eventually(lambda: master.call("SET", "key", 1), "a master")
+        replica.start()
+        eventually(lambda: in_sync_replicas(master) == 1, "the replica to join")
+        replica.signal(signal.SIGSTOP)
+        eventually(lambda: master.call("INCR", "key") and in_sync_replicas(master) == 0, "the removal")
+        # The import has a head start, and then runs at the speed of the link.
+        overwrite(master, keys("import", 8))
+        with repeating(lambda: overwrite(master, keys("import", 1)), pause_s=0.01):
+            replica.signal(signal.SIGCONT)
+            eventually(lambda: in_sync_replicas(master) == 1, "the replica to join again", deadline_s=20)
+        assert master.info("stats")["sync_full"] == 1
 
 
 def test_a_frozen_replica_does_not_stop_the_master(start_node):

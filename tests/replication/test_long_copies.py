@@ -1,0 +1,99 @@
+"""Full syncs and backups that outlast the replica's buffer. `make test-large` has them at their real size."""
+
+import contextlib
+import pathlib
+import shutil
+import subprocess
+import time
+
+import pytest
+
+from support import harness
+from support.encryption import KeyFile
+from support.harness import HOST, eventually
+from support.heavy_writes import MB, OVERFLOW_MB, SMALL_BUFFER, keys, overwrite, renew_ttls, repeating, throttled_writes
+from support.slow_link import SlowLink
+
+OPTIONS = ("--save", "", "--enable-debug-command", "yes", "--repl-diskless-sync-delay", 0)
+
+
+def full_syncs(master):
+    return master.info("stats")["sync_full"]
+
+
+def is_linked(replica):
+    return replica.info("replication")["master_link_status"] == "up"
+
+
+def assert_synced_once(master, replica):
+    eventually(lambda: full_syncs(master) > 1 or is_linked(replica), "the full sync to end")
+    assert full_syncs(master) == 1
+    master.wait_replicated(1)
+    assert full_syncs(master) == 1
+    assert replica.call("DEBUG", "DIGEST") == master.call("DEBUG", "DIGEST")
+
+
+@pytest.mark.parametrize("variant", ["plain", "encrypted", "redis"])
+def test_a_full_sync_outlasts_the_buffer_without_slowing_writers(start_node, start_redis, folder, variant):
+    encryption = KeyFile(folder).options if variant == "encrypted" else ()
+    master = start_node(*OPTIONS, *SMALL_BUFFER, *encryption)
+    replica = start_redis() if variant == "redis" else start_node(*OPTIONS, *encryption)
+    names = keys("key", OVERFLOW_MB / 2)
+    overwrite(master, names)
+    with SlowLink(master.port, MB / 5) as link:
+        replica.call("REPLICAOF", HOST, link.port)
+        eventually(lambda: replica.info("replication")["master_sync_read_bytes"] > 0, "the transfer")
+        for part in 2 * [names[start::15] for start in range(15)]:
+            overwrite(master, part)
+            assert throttled_writes(master) == 0
+        assert not is_linked(replica)
+        link.lift_limit()
+        assert_synced_once(master, replica)
+
+
+@pytest.mark.parametrize("tool", ["backup", "redis-cli"])
+def test_a_backup_outlasts_the_buffer_without_slowing_writers(start_node, folder, tool):
+    node = start_node(*OPTIONS, *SMALL_BUFFER, "--rdb-key-save-delay", 50_000)
+    node.call("DEBUG", "POPULATE", 2000, "key", 1000)
+    digest, copy = node.call("DEBUG", "DIGEST"), pathlib.Path(folder) / "copy"
+    command = {"backup": [harness.BINARY, "backup", copy, "--cluster", node.address],
+               "redis-cli": ["redis-cli", "-h", HOST, "-p", str(node.port), "--rdb", copy]}[tool]
+    with subprocess.Popen(command) as process, contextlib.ExitStack() as ending:
+        ending.callback(process.kill)
+        eventually(lambda: node.info("replication")["repl_backlog_active"] and full_syncs(node), "the snapshot")
+        overwrite(node, ["busy"] * len(keys("", OVERFLOW_MB)))
+        # The node looks for links that have fallen behind once a second.
+        time.sleep(1.5)
+        assert process.poll() is None
+        node.call("CONFIG", "SET", "rdb-key-save-delay", 0)
+        assert process.wait(harness.DEADLINE_S) == 0
+    assert (full_syncs(node), throttled_writes(node)) == (1, 0)
+    if tool == "backup":
+        restored = start_node(*OPTIONS)
+        status, _, errors = harness.run_binary("restore", copy, "--cluster", restored.address)
+        assert status == 0, errors
+    else:
+        restored = start_node(*OPTIONS, "--dir", folder, "--dbfilename", copy.name)
+    # The first writes may have preceded the snapshot.
+    restored.call("DEL", "busy")
+    assert restored.call("DEBUG", "DIGEST") == digest
+
+
+def test_a_master_without_a_disk_completes_a_full_sync_under_writes(start_node, folder):
+    directory = pathlib.Path(folder) / "gone"
+    directory.mkdir()
+    master = start_node(*OPTIONS, *SMALL_BUFFER, "--maxmemory", "64mb", "--dir", directory)
+    replica = start_node(*OPTIONS)
+    names = keys("session", 30)
+    overwrite(master, names)
+    shutil.rmtree(directory)
+
+    def write():
+        renew_ttls(master, names[::-1])
+        overwrite(master, keys("busy", 0.5))
+    with SlowLink(master.port, 15 * MB) as link:
+        replica.call("REPLICAOF", HOST, link.port)
+        eventually(lambda: replica.info("replication")["master_sync_read_bytes"] > 0, "the transfer")
+        with repeating(write, pause_s=0.05):
+            eventually(lambda: full_syncs(master) > 1 or is_linked(replica), "the full sync to end")
+        assert_synced_once(master, replica)
