@@ -47,7 +47,8 @@ def _choose(arguments):
     scenarios = planning.plan(arguments.seed, dict.fromkeys(parse(entry.example) for entry in KNOWN_FAILURES))
     scenarios += planning.production_scenarios()
     if arguments.redis:
-        plain = (scenario._replace(tier=False, insync=False, encryption=False) for scenario in scenarios)
+        plain = (scenario._replace(tier=False, insync=False, encryption=False, long_copies=False)
+                 for scenario in scenarios)
         scenarios = [scenario for scenario in plain if scenario.runs_on_redis()]
     return [scenario for scenario in scenarios if set(arguments.only) <= scenario.traits()]
 

@@ -119,7 +119,8 @@ def disk(run, _reference):
 
 def _measured_periods(run):
     names = ["start", "before the event", "after the event", "end"]
-    periods = [names[:2], names[2:]] if run.event.copies_data else [(names[0], names[-1])]
+    skips_event = run.event.copies_data or run.scenario.long_copies
+    periods = [names[:2], names[2:]] if skips_event else [(names[0], names[-1])]
     return [(run.readings[first], run.readings[last]) for first, last in periods if last in run.readings]
 
 

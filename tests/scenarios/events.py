@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 from support import resp
 
-from . import client, copies
+from . import client, copies, long_copies
 from .sites import run_tool, wait
 
 # How long a condition such as a slow disk lasts.
@@ -39,6 +39,8 @@ class Event(NamedTuple):
     needs: frozenset = frozenset()
     # Whether it may send the whole data set somewhere.
     copies_data: bool = False
+    # Makes a node's copies last, under the option `long-copies`.
+    slow_down: Callable | None = None
     breaks_disks: bool = False
     runs_on_redis: bool = True
 
@@ -87,7 +89,7 @@ def rewrite(run):
     _persist_slowly(run, "BGREWRITEAOF", "aof_rewrite_in_progress", "aof_last_bgrewrite_status")
 
 
-@event("backup", "Backup or export", memory_rows=FULL_SYNC_MEMORY)
+@event("backup", "Backup or export", memory_rows=FULL_SYNC_MEMORY, slow_down=long_copies.slow_snapshots)
 def backup(run):
     store = run.folder / "backups"
     run_tool("backup", store, "--cluster", run.busiest_shard().master.address, "--allow-plaintext")
@@ -177,10 +179,8 @@ def _starved(process):
 # Replicas and failovers
 
 
-@event("full-sync", "Full sync of a replica", needs={"replicas"}, memory_rows=FULL_SYNC_MEMORY, copies_data=True)
-def full_sync(run):
+def _cause_full_sync(run, master, replica):
     """The replica misses more writes than the backlog holds."""
-    master, (replica,) = run.busiest_shard()
     before = client.info(master.port, "stats", "replication")
     scratch = client.Client(lambda: client.one_server(master.port), greeting=[("CLIENT", "WRITE-ACKS", "ASYNC")])
     key, value = run.key_on(master, "scratch"), os.urandom(100_000)
@@ -194,6 +194,28 @@ def full_sync(run):
         wait(lambda: int(client.info(master.port, "replication")["repl_backlog_first_byte_offset"]) > missed_from + 1,
              "the backlog to drop the missed writes")
     wait(lambda: int(client.info(master.port, "stats")["sync_full"]) > int(before["sync_full"]), "a full sync")
+
+
+@event("full-sync", "Full sync of a replica", needs={"replicas"}, memory_rows=FULL_SYNC_MEMORY, copies_data=True,
+       slow_down=long_copies.slow_snapshots)
+def full_sync(run):
+    master, (replica,) = run.busiest_shard()
+    _cause_full_sync(run, master, replica)
+
+
+@event("crash-in-full-sync", "Crash of a master during its replica's full sync", needs={"replicas"},
+       memory_rows=FULL_SYNC_MEMORY, copies_data=True, runs_on_redis=False)
+def crash_during_a_full_sync(run):
+    """The only replica has left the in-sync set, so the shard waits for its master's restart."""
+    run.checkpoint()
+    run.note_what_has_crossed()
+    master, (replica,) = run.busiest_shard()
+    long_copies.slow_snapshots(master, seconds=60)
+    _cause_full_sync(run, master, replica)
+    wait(lambda: client.info(master.port, "replication")["slotward_in_sync_replicas"] == "0",
+         "the replica to leave the in-sync set")
+    assert client.info(replica.port, "replication")["master_link_status"] == "down", "the full sync has ended early"
+    _restart_from_files(run, [master])
 
 
 @event("handover", "Planned failover", needs={"replicas"}, memory_rows=FULL_SYNC_MEMORY, copies_data=True)
@@ -219,7 +241,8 @@ def failover_without_a_majority(run):
             sentinel.start()
 
 
-@event("crash", "Crash of a master", needs={"replicas"}, memory_rows=FULL_SYNC_MEMORY, copies_data=True)
+@event("crash", "Crash of a master", needs={"replicas"}, memory_rows=FULL_SYNC_MEMORY, copies_data=True,
+       slow_down=long_copies.slow_snapshots)
 def crash(run):
     run.checkpoint()
     shard = run.busiest_shard()
@@ -229,7 +252,8 @@ def crash(run):
     shard.master.start(wait=False)
 
 
-@event("hang", "Hang of a master", needs={"replicas"}, memory_rows=FULL_SYNC_MEMORY, copies_data=True)
+@event("hang", "Hang of a master", needs={"replicas"}, memory_rows=FULL_SYNC_MEMORY, copies_data=True,
+       slow_down=long_copies.slow_snapshots)
 def hang(run):
     run.checkpoint()
     shard = run.busiest_shard()
@@ -302,33 +326,40 @@ def stuck_script(run):
     run.absent_keys.append(key)
 
 
-@event("restart", "Crash of all nodes of a shard", memory_rows=FULL_SYNC_MEMORY, copies_data=True)
-def restart(run):
-    """The nodes return from their AOFs or snapshots, and the network to another region after them."""
-    run.checkpoint()
-    run.sleep(2)
-    run.note_what_has_crossed()
-    master, replicas = run.busiest_shard()
+def _restart_from_files(run, nodes):
+    """The network to another region returns after the nodes."""
     with run.changing_master(), _links_down(run) if run.deployment.links else contextlib.nullcontext():
-        for node in [*replicas, master]:
+        for node in reversed(nodes):
             node.kill()
-        for node in [master, *replicas]:
+        for node in nodes:
             node.start(wait=False)
         run.site.wait_healthy()
         time.sleep(0.5)
     run.accept_loss_in_follower()
 
 
+@event("restart", "Crash of all nodes of a shard", memory_rows=FULL_SYNC_MEMORY, copies_data=True)
+def restart(run):
+    """The nodes return from their AOFs or snapshots."""
+    run.checkpoint()
+    run.sleep(2)
+    run.note_what_has_crossed()
+    master, replicas = run.busiest_shard()
+    _restart_from_files(run, [master, *replicas])
+
+
 # Shards
 
 
-@event("add-shard", "Adding a shard", needs={"slots"}, memory_rows=FULL_SYNC_MEMORY, copies_data=True)
+@event("add-shard", "Adding a shard", needs={"slots"}, memory_rows=FULL_SYNC_MEMORY, copies_data=True,
+       slow_down=long_copies.slow_moves)
 def add_shard(run):
     with run.changing_master():
         run.site.add_shard()
 
 
-@event("remove-shard", "Removing a shard", needs={"slots"}, memory_rows=FULL_SYNC_MEMORY, copies_data=True)
+@event("remove-shard", "Removing a shard", needs={"slots"}, memory_rows=FULL_SYNC_MEMORY, copies_data=True,
+       slow_down=long_copies.slow_moves)
 def remove_shard(run):
     """Another shard takes its place first, so that the data fit."""
     shard = run.busiest_shard()

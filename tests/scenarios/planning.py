@@ -13,7 +13,7 @@ CANDIDATES = 12
 # Where the pairs leave a choice, what takes little CPU time is more likely. That halves the time of a set.
 WEIGHTS = {("deployment", "single"): 4, ("deployment", "group"): 4, ("large_values", True): 4, ("tier", False): 12,
            ("full", False): 2, ("aof", False): 3, ("aof_only", False): 2,
-           ("workers", False): 5, ("insync", False): 3, ("encryption", False): 3}
+           ("workers", False): 5, ("insync", False): 3, ("encryption", False): 3, ("long_copies", False): 3}
 
 
 def is_possible(scenario):

@@ -8,7 +8,7 @@ import time
 
 from support import harness
 
-from . import client, copies, filling, guarantees, meters
+from . import client, copies, filling, guarantees, long_copies, meters
 from .applications import APPLICATIONS
 from .applications.base import LARGE_VALUE_BYTES, SMALL_VALUE_BYTES, Allowances, Shape, Write
 from .applications.bystanders import Crawler, Witness
@@ -110,9 +110,10 @@ class Run:
                 if self.guarantee.loses_messages or self.on_redis:
                     since = time.monotonic() - TRANSIT_S
                     self._event_scope.enter_context(self.allowances.lost_messages.covering(since))
-                self.event.happen(self)
-                for site in self.deployment.remaining():
-                    site.wait_healthy()
+                with long_copies.outlasting_limits(self) if self.scenario.long_copies else contextlib.nullcontext():
+                    self.event.happen(self)
+                    for site in self.deployment.remaining():
+                        site.wait_healthy()
                 self.deployment.settle()
                 time.sleep(TRANSIT_S)
             self.event_period[1] = time.monotonic()

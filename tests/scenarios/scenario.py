@@ -22,6 +22,8 @@ class Scenario(NamedTuple):
     # No save points beside the AOF.
     aof_only: bool = False
     insync: bool = False
+    # The event's copies outlast the replica's buffer and the timeouts.
+    long_copies: bool = False
     encryption: bool = False
     # Twelve workers in place of one.
     workers: bool = False
@@ -53,12 +55,14 @@ class Scenario(NamedTuple):
         if self.production and not (self.application in configurations.FILES
                                     and self == self._replace(**configurations.choices_of(self.application))):
             return False
+        if self.long_copies and not EVENTS[self.event].slow_down:
+            return False
         return (EVENTS[self.event].needs <= self.traits() and (self.aof or not self.aof_only)
                 and (not self.full or self.policy in APPLICATIONS[self.application].policies))
 
     def runs_on_redis(self):
         return (DEPLOYMENTS[self.deployment].runs_on_redis and EVENTS[self.event].runs_on_redis
-                and not (self.tier or self.insync or self.encryption or self.production))
+                and not (self.tier or self.insync or self.encryption or self.production or self.long_copies))
 
 
 OPTIONS = Scenario._fields[4:]

@@ -11,7 +11,7 @@ from .known_failures import KNOWN_FAILURES, KnownFailure
 from .scenario import CHOICES, OPTIONS, Scenario, parse
 
 # These options rule nothing out.
-FREE = [option for option in OPTIONS if option not in ("full", "tier", "aof", "aof_only", "insync")]
+FREE = [option for option in OPTIONS if option not in ("full", "tier", "aof", "aof_only", "insync", "long_copies")]
 
 
 @pytest.fixture(scope="module")
@@ -26,7 +26,7 @@ def test_a_set_covers_every_possible_pair(possible):
     assert all(map(planning.is_possible, chosen))
     variants = [{}, dict.fromkeys(FREE, True), *({option: True} for option in FREE)]
     # One scenario for each pair is enough to vary the other options on.
-    samples = {pair: scenario for scenario in possible for pair in itertools.combinations(enumerate(scenario[:9]), 2)}
+    samples = {pair: scenario for scenario in possible for pair in itertools.combinations(enumerate(scenario[:10]), 2)}
     wanted = set().union(*(planning.pairs_of(scenario._replace(**variant))
                            for scenario in set(samples.values()) for variant in variants))
     assert set().union(*map(planning.pairs_of, chosen)) == wanted
