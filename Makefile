@@ -14,7 +14,7 @@ endif
 .PHONY: help up down status failover check test test-all test-rest tests-only coverage fix fmt docs tidy clean build test-tools bench bench-guards bench-deployments \
 	growth ship package test-rules monitoring test-packages test-upgrade test-clients test-modules test-tier test-s3 conformance torture \
 	fuzz asan asan-build soak scenarios drill drill-history far test-regions test-outage test-compose test-kubernetes test-image \
-	test-partitions test-checkers
+	test-partitions test-checkers test-large
 
 help:
 	@echo "make up          build, then start a cluster of 6 data nodes and 3 sentinels"
@@ -35,7 +35,7 @@ help:
 	@echo
 	@echo "Long suites (tests/README.md): scenarios torture conformance soak fuzz asan drill far"
 	@echo "  drill-history monitoring test-upgrade test-clients test-s3 test-packages test-partitions test-checkers"
-	@echo "  test-modules test-tier test-regions test-outage test-compose test-kubernetes test-image"
+	@echo "  test-modules test-tier test-large test-regions test-outage test-compose test-kubernetes test-image"
 
 # A local cluster
 
@@ -172,6 +172,9 @@ test-tier: build test-tools
 	$(OFFLOAD_ALL) $(PYTEST) tests/commands/test_contexts.py tests/commands/test_routes.py tests/long/test_torture.py
 	$(OFFLOAD_ALL) $(PYTHON) -m conformance.runner --commands 100000
 	TIER_MEMORY_MIB=128 TIER_DATA_MIB=1024 $(PYTEST) -s tests/tier/test_tier_routes.py
+
+test-large: build test-tools
+	$(PYTHON) -m long.large $(ARGS)
 
 test-regions: build test-tools
 	@scripts/install.sh far

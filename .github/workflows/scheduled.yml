@@ -30,6 +30,7 @@ jobs:
           - soak
           - test-checkers
           - test-clients
+          - test-large
           - test-modules
           - test-outage
           - test-packages

@@ -1,0 +1,1 @@
+"""Copies of gigabytes under heavy writes: `make test-large`."""
