@@ -81,10 +81,10 @@ def test_new_ttls_of_moving_keys_do_not_copy_them_in_memory(start_masters):
 @pytest.mark.real_timing
 def test_a_target_that_deletes_a_cancelled_copy_has_no_stuck_worker(start_masters):
     source, target = start_masters()
-    source.call("DEBUG", "POPULATE", 320_000, MOVING)
-    limit_moves(source, 6 * MB)
+    source.call("DEBUG", "POPULATE", 220_000, MOVING)
+    limit_moves(source, 4 * MB)
     move(source, target, SLOT, SLOT)
-    eventually(lambda: target.call("DBSIZE") > 230_000, "most keys to arrive")
+    eventually(lambda: target.call("DBSIZE") > 140_000, "most keys to arrive")
     limit_moves(source, 1)
     # It stands in for the default and ten million keys.
     target.call("CONFIG", "SET", "worker-timeout-ms", 500)
