@@ -46,7 +46,7 @@ impl Transfer {
         let backlog = (!replica.peer.rdb_only).then(|| Backlog::start(node, reader)).transpose()?;
         let kind = if replica.is_follower { CopyKind::FullSync } else { CopyKind::Backup };
         let peer = match replica.peer.listening_port {
-            0 => session.connection.client.address(),
+            0 => session.connection.client.address().into_owned(),
             port => format!("{}:{port}", replica.ip),
         };
         Ok(Transfer {
