@@ -125,7 +125,7 @@ fn maintain_security(node: &Node) {
 /// Logs warnings about client errors and lagging replicas.
 fn log_notices(node: &Node) {
     let end = node.replication.offset().0;
-    let replicas = node.replication.replicas.all().into_iter();
+    let replicas = node.replication.replicas.without_tools().into_iter();
     let lags = replicas.filter(|replica| replica.acked().0 > 0).map(|replica| {
         let address = format!("{}:{}", replica.ip, replica.peer.listening_port);
         (address, end.saturating_sub(replica.acked().0))

@@ -95,7 +95,7 @@ fn failover(call: &mut NodeCall<'_>) -> CommandResult {
     if node.replication.is_following() {
         return Err(CmdError::text("ERR FAILOVER is not valid when server is a replica."));
     }
-    let replicas = node.replication.replicas.all();
+    let replicas = node.replication.replicas.without_tools();
     if replicas.is_empty() {
         return Err(CmdError::text("ERR FAILOVER requires connected replicas."));
     }
@@ -189,7 +189,7 @@ async fn run(node: &Arc<Node>, attempt: &Attempt, request: FailoverRequest) {
 }
 
 fn targets_are_indexing(node: &Node, request: &FailoverRequest) -> bool {
-    let mut targets = node.replication.replicas.all();
+    let mut targets = node.replication.replicas.without_tools();
     targets.retain(|replica| request.matches(replica));
     !targets.is_empty() && targets.iter().all(|replica| replica.is_indexing())
 }
@@ -202,7 +202,7 @@ async fn wait_for_catch_up(node: &Node, request: &FailoverRequest) -> (String, u
         let mut acked = std::pin::pin!(replicas.ack_notify().notified());
         acked.as_mut().enable();
         let end = node.replication.offset();
-        let all = replicas.all();
+        let all = replicas.without_tools();
         let mut online = all.iter().filter(|replica| replica.state() == ReplicaState::Online);
         if let Some(ready) = online.find(|replica| {
             request.matches(replica) && replica.acked() >= end && !replica.is_indexing()

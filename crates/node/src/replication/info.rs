@@ -2,6 +2,7 @@
 
 use std::fmt::Write as _;
 
+use slotward_node_base::services::copies::{CopyKind, CopyReport};
 use slotward_types::NodeId;
 
 use crate::execution::call::{CommandResult, NodeCall};
@@ -22,6 +23,9 @@ pub fn info(node: &Node, out: &mut String) {
         write_master_link(node, out);
     }
     replicas(node, out);
+    for (index, copy) in replication.copies.reports().iter().enumerate() {
+        line(out, &format!("slotward_copy{index}"), copy_fields(copy));
+    }
     let status = replication.log.status();
     let second = status.history.previous();
     line(out, "master_failover_state", replication.handover.state_name());
@@ -124,7 +128,7 @@ fn write_master_link(node: &Node, out: &mut String) {
 
 fn replicas(node: &Node, out: &mut String) {
     let settings = node.live.load().settings.clone();
-    let replicas = node.replication.replicas.all();
+    let replicas = node.replication.replicas.without_tools();
     line(out, "connected_slaves", replicas.len());
     if settings.min_replicas_to_write > 0 {
         let good = node.replication.replicas.count_good(settings.min_replicas_max_lag);
@@ -141,6 +145,29 @@ fn replicas(node: &Node, out: &mut String) {
         );
         line(out, &format!("slave{index}"), value);
     }
+}
+
+fn copy_fields(copy: &CopyReport) -> String {
+    let kind = match copy.kind {
+        CopyKind::FullSync => "full-sync",
+        CopyKind::Backup => "backup",
+        CopyKind::SlotMove => "slot-move",
+        CopyKind::Region => "region",
+    };
+    format!(
+        "kind={kind},peer={},phase={},sent_bytes={},left_bytes={},spooled_bytes={},send_rate={},\
+         write_rate={},seconds_left={},falling_behind={}",
+        // A replica chooses the address that it announces.
+        copy.peer.replace(|letter: char| letter == ',' || letter.is_control(), "?"),
+        if copy.sample.snapshot_left_bytes.is_some() { "snapshot" } else { "changes" },
+        copy.sample.sent_bytes,
+        copy.left_bytes(),
+        copy.sample.spooled_bytes,
+        copy.send_rate,
+        copy.write_rate,
+        copy.time_left().map_or(-1, |left| i128::from(left.as_secs())),
+        u8::from(copy.is_falling_behind),
+    )
 }
 
 /// `ROLE`.
@@ -161,7 +188,7 @@ pub fn role(call: &mut NodeCall<'_>) -> CommandResult {
         call.reply.integer(if phase == LinkPhase::Up { offset } else { -1 });
         return Ok(());
     }
-    let mut online = replication.replicas.all();
+    let mut online = replication.replicas.without_tools();
     online.retain(|replica| replica.state() == ReplicaState::Online && !is_proxied);
     call.reply.array(3);
     call.reply.bulk(b"master");
@@ -174,4 +201,37 @@ pub fn role(call: &mut NodeCall<'_>) -> CommandResult {
         call.reply.bulk(replica.acked().to_string().as_bytes());
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use slotward_node_base::services::copies::CopySample;
+
+    use super::*;
+
+    #[test]
+    fn a_copy_has_a_time_left_only_if_it_gains_on_the_writes() {
+        let mut copy = CopyReport {
+            kind: CopyKind::FullSync,
+            peer: "a,b:1".to_owned(),
+            sample: CopySample {
+                sent_bytes: 7,
+                snapshot_left_bytes: Some(900),
+                written_bytes: 100,
+                waiting_bytes: 100,
+                spooled_bytes: 60,
+            },
+            send_rate: 30,
+            write_rate: 20,
+            is_falling_behind: false,
+        };
+        assert_eq!(
+            copy_fields(&copy),
+            "kind=full-sync,peer=a?b:1,phase=snapshot,sent_bytes=7,left_bytes=1000,\
+             spooled_bytes=60,send_rate=30,write_rate=20,seconds_left=100,falling_behind=0"
+        );
+        copy.write_rate = 40;
+        copy.is_falling_behind = true;
+        assert!(copy_fields(&copy).ends_with("seconds_left=-1,falling_behind=1"));
+    }
 }

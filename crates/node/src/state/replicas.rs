@@ -81,6 +81,11 @@ pub struct Replica {
 }
 
 impl Replica {
+    /// Whether this is the link of a backup or a migration, which can never be promoted.
+    pub fn is_tool(&self) -> bool {
+        self.peer.is_copy_only || self.peer.rdb_only
+    }
+
     /// Whether the replica is building search indexes.
     pub fn is_indexing(&self) -> bool {
         self.is_indexing.load(Ordering::Relaxed)
@@ -151,7 +156,12 @@ pub struct Replicas {
 }
 
 impl Replicas {
-    /// All replicas, in connection order.
+    /// All links but those of tools, in connection order.
+    pub fn without_tools(&self) -> Vec<Arc<Replica>> {
+        self.connected.load().iter().filter(|replica| !replica.is_tool()).cloned().collect()
+    }
+
+    /// All links, in connection order.
     pub fn all(&self) -> Vec<Arc<Replica>> {
         Vec::clone(&self.connected.load())
     }
@@ -165,14 +175,12 @@ impl Replicas {
     /// Number of online replicas that acknowledged within `lag_seconds_max`. The link of a backup or a
     /// migration does not count, because it cannot be promoted.
     pub(crate) fn count_good(&self, lag_seconds_max: u64) -> usize {
-        self.count_online(|replica| {
-            !replica.peer.is_copy_only && replica.lag_seconds() <= lag_seconds_max
-        })
+        self.count_online(|replica| !replica.is_tool() && replica.lag_seconds() <= lag_seconds_max)
     }
 
     /// Number of replicas that have acknowledged the offset.
     pub(crate) fn count_acked(&self, offset: ReplOffset) -> usize {
-        self.count_online(|replica| replica.acked() >= offset)
+        self.count_online(|replica| !replica.is_tool() && replica.acked() >= offset)
     }
 
     /// Number of replicas that have fsynced the offset.

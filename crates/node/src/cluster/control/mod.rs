@@ -496,7 +496,11 @@ fn connect(
         lag_bytes_max: LAG_BYTES_MAX,
         heartbeat_origin: agent::heartbeat_origin(),
         handover_timeout: Millis(HANDOVER_TIMEOUT.as_millis() as u64),
-        replica_count: if node.is_cluster() { 0 } else { node.replication.replicas.all().len() },
+        replica_count: if node.is_cluster() {
+            0
+        } else {
+            node.replication.replicas.without_tools().len()
+        },
     };
     let connector = node.network.security.connector(&node.live.load().settings);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
