@@ -160,6 +160,16 @@ tests:
         eval_time: 5m
         exp_samples: [{labels: '{alertname="SlotwardReplicaLags",instance="node4"}', value: 1}]
 
+  - name: writes outpace a full sync, and briefly a backup
+    interval: 15s
+    input_series:
+      - {series: 'slotward_copy_falling_behind{instance="node1",kind="full-sync",peer="node4:7000"}', values: '1x40'}
+      - {series: 'slotward_copy_falling_behind{instance="node2",kind="backup",peer="tool:0"}', values: '0x16 1x5 0x18'}
+    promql_expr_test:
+      - expr: 'count by (alertname, instance) (ALERTS{alertstate="firing"})'
+        eval_time: 5m
+        exp_samples: [{labels: '{alertname="SlotwardCopyFallsBehind",instance="node1"}', value: 1}]
+
   - name: memory is near the limit with noeviction
     interval: 15s
     input_series:
@@ -245,6 +255,14 @@ tests:
       - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
         eval_time: 38h
         exp_samples: [{labels: '{alertname="SlotwardBackupOld"}', value: 1}]
+
+  - name: a long slot move makes progress
+    interval: 15s
+    input_series:
+      - {series: 'slotward_slot_move_age_seconds{instance="node1"}', values: '0+15x300'}
+      - {series: 'slotward_copy_send_bytes_per_second{instance="node1",kind="slot-move",peer="node2:7000"}', values: '9000x300'}
+    promql_expr_test:
+      - {expr: 'ALERTS{alertstate="firing"}', eval_time: 65m, exp_samples: []}
 
   - name: a slot move is stuck
     interval: 15s

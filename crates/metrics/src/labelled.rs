@@ -25,6 +25,7 @@ const fn counter(
 
 const MASTER_LABELS: &[&str] = &["master_host", "master_port"];
 const SLAVE_LABELS: &[&str] = &["slave_ip", "slave_port", "slave_state"];
+const COPY_LABELS: &[&str] = &["kind", "peer"];
 const LIMIT_LABELS: &[&str] = &["class", "limit"];
 
 /// The labels of [`INSTANCE_INFO`], which are also the names of the fields that they show.
@@ -111,6 +112,27 @@ metrics! {
     REPLICA_LAG = gauge(
         "slotward_replica_lag_bytes", &["replica"],
         "Bytes that a replica has not yet acknowledged.");
+    COPY_SENT = gauge(
+        "slotward_copy_sent_bytes", COPY_LABELS,
+        "Bytes that a running copy has sent.");
+    COPY_LEFT = gauge(
+        "slotward_copy_left_bytes", COPY_LABELS,
+        "Estimated bytes that a copy has yet to send, without future writes.");
+    COPY_SPOOLED = gauge(
+        "slotward_copy_spooled_bytes", COPY_LABELS,
+        "Bytes of a copy that wait on disk.");
+    COPY_SEND_RATE = gauge(
+        "slotward_copy_send_bytes_per_second", COPY_LABELS,
+        "The rate at which a copy is sent.");
+    COPY_WRITE_RATE = gauge(
+        "slotward_copy_write_bytes_per_second", COPY_LABELS,
+        "The rate at which writes add to a copy.");
+    COPY_TIME_LEFT = gauge(
+        "slotward_copy_left_seconds", COPY_LABELS,
+        "Estimated time until a copy has caught up; absent if unknown.");
+    COPY_FALLING_BEHIND = gauge(
+        "slotward_copy_falling_behind", COPY_LABELS,
+        "Whether a copy cannot finish, because writes outpace it.");
     STALENESS = gauge(
         "slotward_replica_staleness_seconds", &[], "Upper bound on the staleness of this replica's data.");
     LAST_BACKUP = gauge(

@@ -1,5 +1,7 @@
 //! The metrics of a server, from its `INFO`.
 
+use std::collections::BTreeSet;
+
 use slotward_resp::info::{subfield, unescape_name};
 
 use crate::fields::FIELDS;
@@ -40,6 +42,7 @@ pub fn node(text: &str, now_s: f64) -> Exposition {
     }
     instance_info(&info, now_s, &mut out);
     replication(&info, &mut out);
+    copies(&info, &mut out);
     databases(&info, &mut out);
     commands(&info, &mut out);
     errors(&info, &mut out);
@@ -99,6 +102,30 @@ fn replication(info: &Info<'_>, out: &mut Exposition) {
         }
         if let Some(lag) = number("lag").filter(|lag| *lag >= 0.0) {
             out.add(&metrics::CONNECTED_SLAVE_LAG, &[ip, port, state], lag);
+        }
+    }
+}
+
+fn copies(info: &Info<'_>, out: &mut Exposition) {
+    let mut seen = BTreeSet::new();
+    for (_, copy) in info.with_prefix("slotward_copy") {
+        let labels = ["kind", "peer"].map(|name| subfield(copy, name).unwrap_or(""));
+        // Two tools on one host may have the same address, but a series must be unique.
+        if !seen.insert(labels) {
+            continue;
+        }
+        for (metric, field) in [
+            (&metrics::COPY_SENT, "sent_bytes"),
+            (&metrics::COPY_LEFT, "left_bytes"),
+            (&metrics::COPY_SPOOLED, "spooled_bytes"),
+            (&metrics::COPY_SEND_RATE, "send_rate"),
+            (&metrics::COPY_WRITE_RATE, "write_rate"),
+            (&metrics::COPY_TIME_LEFT, "seconds_left"),
+            (&metrics::COPY_FALLING_BEHIND, "falling_behind"),
+        ] {
+            if let Some(value) = subfield(copy, field).and_then(number).filter(|it| *it >= 0.0) {
+                out.add(metric, &labels, value);
+            }
         }
     }
 }
@@ -308,6 +335,19 @@ mod tests {
                       slave0:ip=h,port=8,state=online,offset=90,lag=1\nslave_priority:100";
         assert_eq!(lines(master, "lag_bytes"), ["slotward_replica_lag_bytes{replica=\"h:8\"} 10"]);
         assert_eq!(lines(master, "lag_seconds").len(), 1);
+    }
+
+    #[test]
+    fn a_copy_has_one_series_of_each_figure_that_is_known() {
+        let copy = "kind=backup,peer=h:0,left_bytes=9,seconds_left=-1,falling_behind=1";
+        assert_eq!(
+            lines(&format!("slotward_copy0:{copy}\nslotward_copy1:{copy}"), "slotward_copy").len(),
+            2
+        );
+        assert_eq!(
+            lines(&format!("slotward_copy0:{copy}"), "falling_behind"),
+            ["slotward_copy_falling_behind{kind=\"backup\",peer=\"h:0\"} 1"]
+        );
     }
 
     #[test]

@@ -81,6 +81,14 @@ groups:
           summary: "Replica {{ $labels.instance }} is {{ $value | humanizeDuration }} behind its master."
           description: "docs/operate/monitoring.md#slotwardreplicalags"
 
+      - alert: SlotwardCopyFallsBehind
+        expr: slotward_copy_falling_behind == 1
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "Writes outpace the {{ $labels.kind }} from {{ $labels.instance }} to {{ $labels.peer }}."
+          description: "docs/operate/monitoring.md#slotwardcopyfallsbehind"
+
       - alert: SlotwardMemoryNearLimit
         # A cache that evicts is always near its limit, and so is a node that offloads.
         expr: >-
@@ -153,7 +161,10 @@ groups:
           description: "docs/operate/monitoring.md#slotwardbackupold"
 
       - alert: SlotwardSlotMoveStuck
-        expr: max by (cluster) (slotward_slot_move_age_seconds) > 3600
+        # A large move may take hours. SlotwardCopyFallsBehind covers one that sends in vain.
+        expr: >-
+          max by (cluster) (slotward_slot_move_age_seconds) > 3600
+          unless on (cluster) max_over_time(slotward_copy_send_bytes_per_second{kind="slot-move"}[10m]) > 0
         labels: {severity: warning}
         annotations:
           summary: "Slots have been moving for {{ $value | humanizeDuration }}."
