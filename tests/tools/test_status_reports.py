@@ -134,16 +134,20 @@ def test_sentinels_with_grpc_ports_are_found(folder, start_node):
 
 @pytest.fixture
 def mock():
-    """Starts servers that answer each command with the text that a function returns for its words."""
+    """Starts servers that answer each command with the text or list that a function returns for its words."""
     servers = []
+
+    def encode(reply):
+        if isinstance(reply, list):
+            return b"*%d\r\n" % len(reply) + b"".join(map(encode, reply))
+        return b"$%d\r\n%s\r\n" % (len(reply.encode()), reply.encode())
 
     def start(answer):
         class Handler(socketserver.StreamRequestHandler):
             def handle(self):
                 while head := self.rfile.readline():
                     lines = [self.rfile.readline() for _ in range(2 * int(head[1:]))]
-                    text = answer([line.strip().decode() for line in lines[1::2]]).encode()
-                    self.wfile.write(b"$%d\r\n%s\r\n" % (len(text), text))
+                    self.wfile.write(encode(answer([line.strip().decode() for line in lines[1::2]])))
 
         server = socketserver.ThreadingTCPServer((HOST, 0), Handler)
         server.daemon_threads = True
@@ -224,3 +228,22 @@ def test_a_target_that_writes_a_snapshot_is_not_stalled(mock):
     done = subprocess.run([*command, "--stall-timeout-s", "1"], capture_output=True, text=True, timeout=50)
     assert done.returncode == 1 and "no progress" in done.stderr, done.stderr
     assert len(probes) > 3, "it gives up only after the snapshot"
+
+
+def test_a_failed_move_is_halved_until_one_slot_keeps_failing(mock):
+    requests = []
+
+    def answer(words):
+        if words == ["CLUSTER", "NODES"]:
+            return f"aa {source}@1 master - 0 0 1 connected 0-9\nbb {target}@1 master - 0 0 2 connected 10-16383\n"
+        if words[:2] == ["CLUSTER", "MIGRATESLOTS"]:
+            requests.append("-".join(words[3:5]))
+        if words == ["CLUSTER", "GETSLOTMIGRATIONS"]:
+            return [["name", str(len(requests)), "operation", "EXPORT", "state", "cancelled", "message", "no room"]]
+        return "OK"
+
+    source, target = mock(answer), mock(answer)
+    status, _, error = run_binary("cluster", "reshard", "--cluster", source, "--to", target, "--ranges", "0-1",
+                                  "--stall-timeout-s", 2)
+    assert status == 1 and "its move keeps failing: no room" in error, error
+    assert requests == ["0-1", "0-0", "0-0", "0-0"]

@@ -5,6 +5,7 @@
 
 pub mod access;
 pub mod client;
+pub mod copies;
 pub mod on_disk;
 pub mod output;
 pub mod profile;

@@ -18,7 +18,7 @@ use crate::stop;
 
 /// Interval between completion checks.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Timeout for a reply, and for a lagging replica to catch up.
+/// Timeout for a reply, and for a lagging replica to make progress.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The file that a node loads at startup.
@@ -153,13 +153,26 @@ impl Node {
 
     /// Waits until a replica has its master's log up to this offset.
     fn wait_for_offset(&mut self, offset: u64) -> anyhow::Result<()> {
-        let deadline = Instant::now() + TIMEOUT;
-        while self.offset()? < offset {
+        let mut furthest = [0; 3];
+        let mut progressed_at = Instant::now();
+        loop {
+            let info = self.client.text(&["INFO"])?;
+            let counters = ["master_repl_offset", "master_sync_read_bytes", "loading_loaded_bytes"]
+                .map(|name| field(&info, name).and_then(|text| text.parse().ok()).unwrap_or(0));
+            if counters[0] >= offset {
+                return Ok(());
+            }
+            // A full sync that starts over has to get further than before.
+            for (furthest, counter) in furthest.iter_mut().zip(counters) {
+                if counter > *furthest {
+                    *furthest = counter;
+                    progressed_at = Instant::now();
+                }
+            }
             stop::check()?;
-            ensure!(Instant::now() < deadline, "it did not catch up with its master");
+            ensure!(progressed_at.elapsed() < TIMEOUT, "it does not catch up with its master");
             thread::sleep(POLL_INTERVAL);
         }
-        Ok(())
     }
 
     /// Starts a save. A save already in progress may predate the data, so this retries until a new

@@ -69,3 +69,13 @@ pub fn short_bytes(count: u64) -> String {
     let decimals = usize::from(unit > 0 && value < 10.0);
     format!("{value:.decimals$}{}", UNITS[unit])
 }
+
+/// Formats a duration in its largest unit.
+pub fn format_duration(seconds: u64) -> String {
+    match seconds {
+        0..120 => format!("{seconds} s"),
+        120..7200 => format!("{} min", seconds / 60),
+        7200..172_800 => format!("{} h", seconds / 3600),
+        _ => format!("{} days", seconds / 86_400),
+    }
+}

@@ -10,8 +10,10 @@ use slotward_admin_client::progress::Progress;
 use slotward_resp::info::field;
 
 use super::plan::{Action, next_action};
+use super::slots::{self, Range};
 use super::{DesiredState, Outcome, Refused, is_same_address, preview, transfer};
 use crate::capacity::{self, DoesNotFit, PlannedMove};
+use crate::change::batch::{BatchLimit, Moves};
 use crate::change::require_region_port;
 use crate::form::{FormationSpec, NodeAddress};
 use crate::recover::guard;
@@ -33,6 +35,14 @@ struct MemoryCheck {
     at: Instant,
 }
 
+/// A move whose outcome has not been seen yet.
+struct RequestedMove {
+    source_id: String,
+    slot_count: usize,
+    /// The source's moves before the request.
+    earlier: Moves,
+}
+
 pub(crate) struct Driver {
     pub(crate) access: Access,
     sentinels: SentinelOptions,
@@ -41,12 +51,22 @@ pub(crate) struct Driver {
     /// Whether slots have moved since the nodes last saved their data.
     has_moved: bool,
     memory_check: Option<MemoryCheck>,
+    requested_move: Option<RequestedMove>,
+    batch_limit: BatchLimit,
 }
 
 impl Driver {
     /// The seeds of `access` may be nodes or sentinels.
     pub(crate) fn new(access: Access, sentinels: SentinelOptions) -> Driver {
-        Driver { access, sentinels, contact: None, has_moved: false, memory_check: None }
+        Driver {
+            access,
+            sentinels,
+            contact: None,
+            has_moved: false,
+            memory_check: None,
+            requested_move: None,
+            batch_limit: BatchLimit::default(),
+        }
     }
 
     /// Returns the current status.
@@ -112,15 +132,9 @@ impl Driver {
             Action::Follow { node, master } => {
                 self.call(node, &["CLUSTER", "REPLICATE", &master.id])?
             }
-            Action::Move { from, to, range: (first, last) } => {
+            Action::Move { from, to, range } => {
                 self.check_memory(report, desired)?;
-                let first = first.to_string();
-                let last = last.to_string();
-                self.call(
-                    from,
-                    &["CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", &first, &last, "NODE", &to.id],
-                )?;
-                self.has_moved = true;
+                return self.start_move(report, from, to, *range).map(Outcome::Changed);
             }
             Action::Migrate { from, to, slot } => transfer::migrate(
                 &self.access,
@@ -146,6 +160,39 @@ impl Driver {
             }
         }
         Ok(Outcome::Changed(action.to_string()))
+    }
+
+    /// Starts to move the range, or a part of it if moves have failed. Returns a description.
+    fn start_move(
+        &mut self,
+        report: &Report,
+        from: &NodeReport,
+        to: &NodeReport,
+        range: Range,
+    ) -> anyhow::Result<String> {
+        let mut client = self.connect(from)?;
+        let moves = Moves(client.call(Moves::COMMAND)?);
+        let mut note = String::new();
+        if let Some(last) = self.requested_move.take().filter(|last| last.source_id == from.id) {
+            match moves.failure_since(&last.earlier) {
+                Some(why) => {
+                    self.batch_limit.on_failure(last.slot_count);
+                    let why = if why.is_empty() { "it was cancelled" } else { why };
+                    note = format!(", after a failed move: {why}");
+                }
+                None => self.batch_limit.on_success(),
+            }
+        }
+        let target = report.shards.iter().find(|shard| shard.members[0].id == to.id);
+        let slot_count = self.batch_limit.apply(slots::len(range));
+        let range = slots::shorten(range, slot_count, target.map_or(&[], |shard| &shard.slots));
+        let first = range.0.to_string();
+        let last = range.1.to_string();
+        client.call(&["CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", &first, &last, "NODE", &to.id])?;
+        self.requested_move =
+            Some(RequestedMove { source_id: from.id.clone(), slot_count, earlier: moves });
+        self.has_moved = true;
+        Ok(format!("{}{note}", Action::Move { from: from.clone(), to: to.clone(), range }))
     }
 
     /// Checks that all remaining moves fit, so that a change is refused before its first one.

@@ -9,6 +9,7 @@ mod driver;
 mod fence;
 mod plan;
 mod preview;
+mod progress;
 mod slots;
 #[cfg(test)]
 mod tests;
@@ -20,6 +21,7 @@ use std::time::{Duration, Instant};
 use anyhow::{bail, ensure};
 use clap::Args;
 use slotward_admin_client::access::Access;
+use slotward_admin_client::copies::{self, CopyKind, CopyStatus};
 use slotward_admin_client::output::print_line;
 use slotward_admin_client::stop;
 use slotward_config::LimitChange;
@@ -28,10 +30,13 @@ use slotward_types::host_port;
 
 use super::capacity::{self, DoesNotFit};
 use super::form::NodeAddress;
-use super::status::SentinelOptions;
+use super::status::{Report, SentinelOptions};
 pub(crate) use driver::Driver;
 use fence::Fence;
+use progress::ProgressClock;
 
+/// Long, because a run also waits for members to start.
+const STALL_TIMEOUT: Duration = Duration::from_secs(3600);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Waits shorter than this are not printed, and are polled more often.
 const REPORT_DELAY: Duration = Duration::from_secs(2);
@@ -114,9 +119,9 @@ pub struct Apply {
     /// Print the plan without executing it
     #[arg(long)]
     dry_run: bool,
-    /// Overall timeout in seconds
-    #[arg(long, default_value_t = 3600)]
-    timeout_s: u32,
+    /// Overall timeout in seconds; by default, the run ends after an hour without progress
+    #[arg(long)]
+    timeout_s: Option<u32>,
     /// The announced addresses of all sentinels; if omitted, the sentinels are left as they are
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',')]
     sentinels: Vec<NodeAddress>,
@@ -195,13 +200,22 @@ pub fn apply(access: &Access, options: &Apply) -> anyhow::Result<()> {
         };
     }
     let mut fence = Fence::new(options.run_id.clone(), &desired)?;
-    let deadline = Instant::now() + Duration::from_secs(options.timeout_s.into());
+    let deadline =
+        options.timeout_s.map(|seconds| Instant::now() + Duration::from_secs(seconds.into()));
+    let mut clock = ProgressClock::new(Instant::now());
+    let mut reported_at = Instant::now();
     let mut printed = String::new();
     let mut changed_at = Instant::now();
     loop {
         stop::check()?;
         let outcome = driver.observe().and_then(|report| {
             fence.check(&driver, &report)?;
+            if reported_at.elapsed() >= copies::REPORT_INTERVAL {
+                let copies = running_copies(&driver.access, &report);
+                copies.iter().try_for_each(|copy| print_line(&format!("Running: {copy}")))?;
+                reported_at = Instant::now();
+                clock.on_copies(reported_at, &copies);
+            }
             driver.step(&report, &desired)
         });
         let (line, is_change) = match outcome {
@@ -215,11 +229,17 @@ pub fn apply(access: &Access, options: &Apply) -> anyhow::Result<()> {
             Err(error) if is_fatal(&error) => return Err(error),
             Err(error) => (format!("Retrying: {error:#}"), false),
         };
+        if is_change {
+            clock.on_action(Instant::now(), &line);
+        }
         if is_change && line != printed {
             changed_at = Instant::now();
         }
         let is_slow = changed_at.elapsed() > REPORT_DELAY;
-        if Instant::now() >= deadline {
+        if deadline.is_none() && clock.idle_time(Instant::now()) > STALL_TIMEOUT {
+            bail!("no progress for an hour; run the command again to continue. {line}");
+        }
+        if deadline.is_some_and(|deadline| Instant::now() >= deadline) {
             bail!("timed out (--timeout-s); run the command again to continue. {line}");
         }
         if (is_change || is_slow) && line != printed {
@@ -228,6 +248,13 @@ pub fn apply(access: &Access, options: &Apply) -> anyhow::Result<()> {
         }
         stop::sleep(if is_slow { POLL_INTERVAL * 5 } else { POLL_INTERVAL });
     }
+}
+
+/// The full syncs and slot moves that the masters are sending.
+fn running_copies(access: &Access, report: &Report) -> Vec<CopyStatus> {
+    let kinds = [CopyKind::FullSync, CopyKind::SlotMove];
+    let masters = report.shards.iter().map(|shard| &shard.members[0]).filter(|it| it.is_online());
+    masters.flat_map(|master| CopyStatus::query(access, &master.address, &kinds)).collect()
 }
 
 /// A state that needs an operator's decision.

@@ -18,8 +18,15 @@ pub(super) struct Transfer {
     pub(super) range: Range,
 }
 
-fn len((first, last): Range) -> usize {
+pub(super) fn len((first, last): Range) -> usize {
     usize::from(last - first) + 1
+}
+
+/// Keeps `count` slots of a range, at the end that adjoins the `target`'s slots if one does.
+pub(super) fn shorten((first, last): Range, count: usize, target: &[Range]) -> Range {
+    let span = count as u16 - 1;
+    let touches_head = target.iter().any(|range| range.1 + 1 == first);
+    if touches_head { (first, first + span) } else { (last - span, last) }
 }
 
 /// Returns the next transfer towards equal shares for the first `kept` owners. The others are
@@ -54,8 +61,7 @@ pub(super) fn next_transfer(owners: &[&[Range]], kept: usize) -> Option<Transfer
                 true => 1 + u8::from(touches_head) + u8::from(touches_tail),
                 false => u8::from(touches_head || touches_tail),
             };
-            let span = size.min(BATCH_MAX) as u16 - 1;
-            let range = if touches_head { (first, first + span) } else { (last - span, last) };
+            let range = shorten((first, last), size.min(BATCH_MAX), owners[to]);
             // Rounding differences come last, or slots would pass through a third owner one by one.
             let rank = (
                 amount > 1,

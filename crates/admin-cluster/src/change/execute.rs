@@ -1,7 +1,7 @@
 //! Executes a plan. Steps are idempotent: each first checks whether it is done and repeats its
 //! request until it is, so failovers and reruns after an interruption are safe.
 
-use std::cell::Cell;
+use std::cell::{Cell, OnceCell};
 use std::collections::BTreeSet;
 use std::io;
 use std::process::{self, Stdio};
@@ -10,8 +10,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow, bail, ensure};
 use slotward_admin_client::access::Access;
+use slotward_admin_client::client::has_code;
 use slotward_admin_client::progress::Progress;
-use slotward_admin_client::{on_disk, stop};
+use slotward_admin_client::{copies, on_disk, stop};
+use slotward_resp::ErrorCode;
 use slotward_resp::info::field;
 use slotward_topology::cluster_nodes::{self, NodeLine};
 use slotward_topology::to_ranges;
@@ -19,8 +21,9 @@ use slotward_topology::to_ranges;
 use super::super::form::{NodeAddress, serves};
 use super::super::process::wait_until;
 use super::Plan;
+use super::batch::{BatchLimit, Moves};
 use super::plan::{Step, masters};
-use super::stall::{StallDetector, running_moves};
+use super::stall::StallDetector;
 use crate::capacity::DoesNotFit;
 
 /// Slots per move, unless the target saves: enough for throughput, few enough to show progress.
@@ -35,6 +38,10 @@ const REPORT_DELAY: Duration = Duration::from_secs(3);
 const ERROR_TIMEOUT: Duration = Duration::from_secs(15);
 /// Stall timeout multiplier for restarts, which show no progress until the node listens.
 const RESTART_STALL_FACTOR: u32 = 10;
+/// Timeout for one restart command, unless `--timeout-s` is given. It may save and load all data.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(3600);
+/// The fewest attempts to move a single slot.
+const SLOT_ATTEMPTS_MIN: u32 = 3;
 
 /// The hint printed when a wait fails.
 const ADVICE: &str = "`slotward cluster doctor` says what is wrong. Start the nodes that are down; if a shard stays \
@@ -81,7 +88,7 @@ pub(super) struct Executor<'a> {
     /// Connection options.
     pub(super) access: Access,
     /// The overall deadline.
-    pub(super) deadline: Instant,
+    pub(super) deadline: Option<Instant>,
     /// Maximum time without progress in a step.
     pub(super) stall_timeout: Duration,
     /// The progress display.
@@ -115,6 +122,10 @@ impl Executor<'_> {
         Wait { what, nodes, stall_timeout: self.stall_timeout }
     }
 
+    fn is_overdue(&self) -> bool {
+        self.deadline.is_some_and(|deadline| Instant::now() >= deadline)
+    }
+
     /// Repeats `request` until `is_done` returns true, the deadline passes, or progress stalls.
     fn retry_until(
         &self,
@@ -125,14 +136,16 @@ impl Executor<'_> {
         let mut requested_at: Option<Instant> = None;
         let mut failing_since: Option<Instant> = None;
         let mut last_error = None;
-        let started = Instant::now();
+        let mut report_at = Instant::now() + REPORT_DELAY;
         let what = &wait.what;
         let mut stall = StallDetector::new();
         let mut seen = Vec::new();
         loop {
             stop::check()?;
-            if started.elapsed() > REPORT_DELAY {
-                self.progress.waiting(&format!("waiting for {what}"));
+            if Instant::now() >= report_at {
+                report_at = Instant::now() + copies::REPORT_INTERVAL;
+                let copies: String = stall.copies.iter().flat_map(|copy| ["; ", copy]).collect();
+                self.progress.waiting(&format!("waiting for {what}{copies}"));
             }
             let outcome = self.access.nodes().and_then(|lines| {
                 seen = lines;
@@ -150,15 +163,19 @@ impl Executor<'_> {
                 Ok(true) => return Ok(()),
                 Ok(false) => {}
                 Err(error) => {
+                    // Loading takes as long as the data need, and the stall detector sees it.
+                    if has_code(&error, ErrorCode::Loading) {
+                        failing_since = None;
+                    }
                     let since = *failing_since.get_or_insert_with(Instant::now);
-                    if since.elapsed() > ERROR_TIMEOUT || Instant::now() > self.deadline {
+                    if since.elapsed() > ERROR_TIMEOUT || self.is_overdue() {
                         bail!("gave up waiting for {what}: {error:#}. {ADVICE}");
                     }
                     last_error = Some(format!("{error:#}"));
                 }
             }
             stall.probe(&self.access, &seen, wait.nodes);
-            let why = if Instant::now() >= self.deadline {
+            let why = if self.is_overdue() {
                 Some("timed out (--timeout-s)".to_owned())
             } else {
                 let seconds = stall.duration().as_secs();
@@ -166,10 +183,14 @@ impl Executor<'_> {
                     .then(|| format!("no progress for {seconds} s (--stall-timeout-s)"))
             };
             if let Some(why) = why {
-                let why =
-                    [vec![why], Vec::from_iter(failing_since.and(last_error)), stall.failures]
-                        .concat()
-                        .join("; ");
+                let why = [
+                    vec![why],
+                    Vec::from_iter(failing_since.and(last_error)),
+                    stall.failures,
+                    stall.copies,
+                ]
+                .concat()
+                .join("; ");
                 bail!("gave up waiting for {what}: {why}. {ADVICE}");
             }
             thread::sleep(POLL_INTERVAL);
@@ -231,19 +252,38 @@ impl Executor<'_> {
     }
 
     fn move_slots(&self, to: &str, slots: &[u16]) -> anyhow::Result<()> {
-        let mut rest = slots;
-        while !rest.is_empty() {
+        let mut limit = BatchLimit::default();
+        let mut moved = 0;
+        let mut units = slots.chunks(SLOTS_PER_BATCH).peekable();
+        // The failures of the next slot on its own.
+        let mut failures = 0;
+        let mut failing_since = None;
+        while let Some(&first) = slots.get(moved) {
             // If the target does not answer, the move waits for it and reports that.
-            let len = self.batch_len(to).unwrap_or(SLOTS_PER_BATCH);
-            let batch;
-            (batch, rest) = rest.split_at(len.min(rest.len()));
-            self.move_batch(to, batch)?;
-            for part in batch.chunks(SLOTS_PER_BATCH) {
-                self.progress.done(&format!(
-                    "slots {}-{} are at {to}",
-                    part[0],
-                    part[part.len() - 1]
-                ));
+            let len = self.batch_len(to).unwrap_or(SLOTS_PER_BATCH).min(slots.len() - moved);
+            let len = limit.apply(len);
+            let last = slots[moved + len - 1];
+            if let Some(why) = self.move_batch(to, &slots[moved..moved + len])? {
+                failures += u32::from(len == 1);
+                // Attempts can fail in quick succession for as long as a failover lasts.
+                let since = *failing_since.get_or_insert_with(Instant::now);
+                ensure!(
+                    !self.is_overdue()
+                        && (failures < SLOT_ATTEMPTS_MIN || since.elapsed() < self.stall_timeout),
+                    "gave up waiting for slot {first} to arrive at {to}: its move keeps failing: \
+                     {why}. Its keys stay at the source. {ADVICE}"
+                );
+                self.progress.note(&format!("The move of slots {first}-{last} has failed: {why}"));
+                limit.on_failure(len);
+                continue;
+            }
+            limit.on_success();
+            moved += len;
+            failures = 0;
+            failing_since = None;
+            while let Some(unit) = units.next_if(|unit| unit[unit.len() - 1] <= last) {
+                let range = format!("{}-{}", unit[0], unit[unit.len() - 1]);
+                self.progress.done(&format!("slots {range} are at {to}"));
             }
         }
         Ok(())
@@ -266,11 +306,15 @@ impl Executor<'_> {
         Ok(lines.iter().find(|line| node.master.as_ref() == Some(&line.id)).unwrap_or(node))
     }
 
-    fn move_batch(&self, to: &str, slots: &[u16]) -> anyhow::Result<()> {
+    /// Returns the cause if the move has ended without the slots.
+    fn move_batch(&self, to: &str, slots: &[u16]) -> anyhow::Result<Option<String>> {
+        let failure = OnceCell::new();
+        // The node that has accepted the last request, and its moves before that.
+        let mut requested: Option<(String, Moves)> = None;
         let target = |lines: &[NodeLine]| self.find_master(lines, to).cloned();
         let is_done = |lines: &[NodeLine]| {
             let target = target(lines)?;
-            Ok(slots.iter().all(|slot| owns_slot(&target, *slot)))
+            Ok(failure.get().is_some() || slots.iter().all(|slot| owns_slot(&target, *slot)))
         };
         let request = |lines: &[NodeLine]| {
             let target = target(lines)?;
@@ -279,7 +323,14 @@ impl Executor<'_> {
             let owner = masters(lines).find(|line| left.iter().any(|slot| owns_slot(line, *slot)));
             let owner = owner.context("some slots have no master")?;
             let mut client = self.access.connect(&owner.address)?;
-            if running_moves(&client.call(&["CLUSTER", "GETSLOTMIGRATIONS"])?).next().is_some() {
+            let moves = Moves(client.call(Moves::COMMAND)?);
+            if moves.is_any_running() {
+                return Ok(());
+            }
+            if let Some((_, earlier)) = requested.as_ref().filter(|(id, _)| *id == owner.id)
+                && let Some(message) = moves.failure_since(earlier)
+            {
+                failure.get_or_init(|| self.explain_failure(message, &target.address));
                 return Ok(());
             }
             let mut command = ["CLUSTER", "MIGRATESLOTS", "SLOTSRANGE"].map(str::to_owned).to_vec();
@@ -289,6 +340,7 @@ impl Executor<'_> {
             }
             command.extend(["NODE".to_owned(), target.id]);
             client.call(&command.iter().map(String::as_str).collect::<Vec<_>>())?;
+            requested = Some((owner.id.clone(), moves));
             Ok(())
         };
         let endpoints = |lines: &[NodeLine]| {
@@ -302,7 +354,21 @@ impl Executor<'_> {
                 return error;
             }
             anyhow!("{error:#}. A running move continues; CLUSTER CANCELSLOTMIGRATIONS at its source cancels it")
-        })
+        })?;
+        Ok(failure.into_inner())
+    }
+
+    /// Combines the source's message about a failed move with the target's. Either may be empty.
+    fn explain_failure(&self, message: &str, target: &str) -> String {
+        let moves =
+            self.access.connect(target).and_then(|mut it| it.call(Moves::COMMAND)).map(Moves);
+        let at_target = moves.as_ref().ok().and_then(Moves::last_error);
+        match (message, at_target.filter(|error| !message.contains(error))) {
+            ("", None) => "it was cancelled".to_owned(),
+            ("", Some(error)) => error.to_owned(),
+            (_, None) => message.to_owned(),
+            (_, Some(error)) => format!("{message}; at the target: {error}"),
+        }
     }
 
     fn take_over(&self, node: &str, from: &str) -> anyhow::Result<()> {
@@ -387,7 +453,8 @@ impl Executor<'_> {
             .stdout(Stdio::from(io::stderr()))
             .spawn()
             .context("cannot start a shell")?;
-        if !wait_until(self.deadline, || !matches!(shell.try_wait(), Ok(None))) {
+        let deadline = self.deadline.unwrap_or_else(|| Instant::now() + COMMAND_TIMEOUT);
+        if !wait_until(deadline, || !matches!(shell.try_wait(), Ok(None))) {
             // It may have just exited.
             let _ = shell.kill().and_then(|()| shell.wait());
             bail!(
@@ -424,7 +491,7 @@ impl Executor<'_> {
         shards.retain(|shard| {
             shard.slots.iter().any(|(first, last)| moved.range(first..=last).next().is_some())
         });
-        let warnings = match on_disk::persist_until(&self.access, &shards, Some(self.deadline)) {
+        let warnings = match on_disk::persist_until(&self.access, &shards, self.deadline) {
             Ok(written) => written.warnings,
             Err(error) => vec![format!("{error:#}")],
         };

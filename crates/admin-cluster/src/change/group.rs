@@ -30,7 +30,8 @@ pub(super) fn failover(access: &Access, options: &ChangeOptions, name: &str) -> 
         return Ok(());
     }
     let progress = Progress::new("Group", 1);
-    let timeout = Duration::from_secs(options.timeout_s.min(options.stall_timeout_s));
+    let timeout =
+        Duration::from_secs(options.timeout_s.unwrap_or(u64::MAX).min(options.stall_timeout_s));
     wait_for_takeover(&mut driver, to, Instant::now() + timeout)?;
     progress.finish("Done.");
     Ok(())

@@ -2,6 +2,7 @@
 //!
 //! Every command first builds a plan, prints it, and then executes it.
 
+pub(crate) mod batch;
 mod execute;
 mod group;
 mod plan;
@@ -42,9 +43,9 @@ pub(crate) struct ChangeOptions {
     /// Print the plan as JSON
     #[arg(long)]
     json: bool,
-    /// Overall timeout in seconds
-    #[arg(long, default_value_t = 3600)]
-    timeout_s: u64,
+    /// Overall timeout in seconds; by default, the command runs while it makes progress
+    #[arg(long)]
+    timeout_s: Option<u64>,
     /// Give up after this many seconds without progress
     #[arg(long, default_value_t = 30)]
     stall_timeout_s: u64,
@@ -290,6 +291,11 @@ impl BalanceOptions {
 }
 
 impl ChangeOptions {
+    /// The end of `--timeout-s`, counted from now.
+    fn deadline(&self) -> Option<Instant> {
+        Instant::now().checked_add(Duration::from_secs(self.timeout_s?))
+    }
+
     fn print(&self, plan: &Plan) -> anyhow::Result<()> {
         if self.json {
             return print_line(&serde_json::to_string(plan)?);
@@ -312,7 +318,7 @@ impl ChangeOptions {
             return Ok(());
         }
         let progress = Progress::new("Cluster", execute::progress_units(&plan.steps));
-        let deadline = Instant::now() + Duration::from_secs(self.timeout_s);
+        let deadline = self.deadline();
         let stall_timeout = Duration::from_secs(self.stall_timeout_s);
         let mut executor =
             Executor { access: access.clone(), deadline, stall_timeout, progress: &progress };

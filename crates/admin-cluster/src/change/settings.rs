@@ -180,7 +180,7 @@ fn wait_for_all(access: &Access, common: &ChangeOptions, version: i64) -> anyhow
     let nodes: Vec<&String> =
         shards.flat_map(|shard| [&shard.master].into_iter().chain(&shard.replicas)).collect();
     let progress = Progress::new("Settings", nodes.len());
-    let deadline = Instant::now() + Duration::from_secs(common.timeout_s);
+    let deadline = common.deadline();
     for node in nodes {
         progress.waiting(node);
         let mut client = access.connect(node)?;
@@ -188,7 +188,8 @@ fn wait_for_all(access: &Access, common: &ChangeOptions, version: i64) -> anyhow
         while call_settings(&mut client, &[])?.version < version {
             stop::check()?;
             ensure!(
-                Instant::now() < deadline && started.elapsed().as_secs() < common.stall_timeout_s,
+                deadline.is_none_or(|deadline| Instant::now() < deadline)
+                    && started.elapsed().as_secs() < common.stall_timeout_s,
                 "gave up waiting for {node} to get the settings. It gets them when it reaches its sentinels: \
                  `slotward cluster doctor` says what is wrong"
             );

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use slotward_admin_client::copies::CopyStatus;
 use slotward_topology::cluster_nodes::NodeLine;
 use slotward_types::Slot;
 use slotward_types::host_port;
@@ -114,6 +115,11 @@ impl Diagnostics {
     /// A numeric field of `INFO`, or 0 if it is missing.
     pub(super) fn number(&self, name: &str) -> u64 {
         self.text(name).parse().unwrap_or(0)
+    }
+
+    /// The copies that the node is sending.
+    pub(super) fn copies(&self) -> impl Iterator<Item = CopyStatus> {
+        self.info.iter().filter_map(|(name, value)| CopyStatus::from_field(name, value))
     }
 
     /// A setting's value, if reported.

@@ -6,6 +6,7 @@
 //! Advice must never lose data. If every remedy might, it points to `slotward cluster recover`,
 //! which shows a plan first.
 
+mod copies;
 mod disks;
 mod regions;
 
@@ -78,12 +79,14 @@ const RULES: &[(&str, Rule)] = &[
     ("one-host", one_host),
     ("link-down", link_down),
     ("replica-behind", replica_behind),
+    ("copy-falls-behind", copies::falling_behind),
     ("not-saved", not_saved),
     ("no-fsync", no_fsync),
     ("policy-without-limit", policy_without_limit),
     ("clients", clients),
     ("open-slots", open_slots),
-    ("slow-move", slow_move),
+    ("slow-move", copies::slow_move),
+    ("copy-running", copies::running),
     ("backup", backup),
     ("slow-commands", slow_commands),
     ("delays", latency_spikes),
@@ -719,22 +722,6 @@ fn open_slots(facts: &Facts) -> Vec<RuleHit> {
     let what = format!("slots are still open from a manual migration: {}", slots.join(" "));
     let advice = "Their keys may be on two nodes. If no move is running, and once all masters answer, finish it: \
                   redis-cli --cluster fix HOST:PORT.";
-    hit_if_any(Level::Warning, what, nodes, advice).into_iter().collect()
-}
-
-fn slow_move(facts: &Facts) -> Vec<RuleHit> {
-    const LONG_S: i64 = 15 * 60;
-    let slow = facts.reachable().flat_map(|(node, reply)| {
-        let slow = reply.moves.iter().filter(|(_, since)| facts.now_s - since > LONG_S);
-        slow.map(|(slots, since)| {
-            let minutes = (facts.now_s - since) / 60;
-            (node.address.clone(), format!("{slots} for {minutes} minutes"))
-        })
-    });
-    let (nodes, moves): (Vec<String>, Vec<String>) = slow.unzip();
-    let what = format!("slots have been moving for a long time: {}", moves.join(", "));
-    let advice = "CLUSTER GETSLOTMIGRATIONS shows the moves, CLUSTER CANCELSLOTMIGRATIONS cancels them; the \
-                  keys stay at the source.";
     hit_if_any(Level::Warning, what, nodes, advice).into_iter().collect()
 }
 

@@ -100,6 +100,14 @@ fn setting(facts: &mut Facts, index: usize, name: &str, value: &str) {
     at(facts, index).settings.insert(name.to_owned(), value.to_owned());
 }
 
+/// A move that has been sending for a long time.
+fn add_slot_move(facts: &mut Facts, is_falling_behind: bool) {
+    at(facts, 1).moves = vec![("9-10".to_owned(), NOW - 1000)];
+    let copy = "kind=slot-move,peer=a:1,phase=changes,sent_bytes=1,left_bytes=1,spooled_bytes=0,\
+                send_rate=1,write_rate=1,seconds_left=-1,falling_behind=";
+    set(facts, 1, "slotward_copy0", format!("{copy}{}", u8::from(is_falling_behind)));
+}
+
 fn add_tier(facts: &mut Facts, index: usize) {
     for name in ["tier_enabled", "tier_can_offload", "tier_direct_io"] {
         set(facts, index, name, 1);
@@ -204,6 +212,8 @@ const FAULTS: &[(&str, Level, Plant)] = &[
     ("clients", Level::Warning, |it| set(it, 1, "connected_clients", 8000)),
     ("open-slots", Level::Warning, |it| at(it, 1).open_slots = vec!["9000".to_owned()]),
     ("slow-move", Level::Warning, |it| at(it, 1).moves = vec![("9-10".to_owned(), NOW - 1000)]),
+    ("copy-falls-behind", Level::Warning, |it| add_slot_move(it, true)),
+    ("copy-running", Level::Hint, |it| add_slot_move(it, false)),
     ("backup", Level::Warning, |it| it.backup_age_s = Some(None)),
     ("backup", Level::Warning, |it| it.backup_age_s = Some(Some(100_000))),
     ("backup", Level::Warning, |it| set(it, 1, "slotward_last_backup_time", NOW - 9 * 86_400)),

@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use slotward_admin_client::access::Access;
+use slotward_admin_client::copies::CopyStatus;
 use slotward_resp::info::field;
 use slotward_types::host_port;
 
@@ -39,6 +40,9 @@ pub(crate) struct NodeStats {
     pub(crate) open_slots: Option<u64>,
     /// Why the link to the master is down.
     pub(crate) link_error: Option<String>,
+    /// The full syncs, backups and slot moves that the node is sending.
+    #[serde(default)]
+    pub(crate) copies: Vec<CopyStatus>,
     /// The error, if the node could not be queried.
     pub(crate) silent: Option<String>,
 }
@@ -69,6 +73,7 @@ impl NodeStats {
             last_backup: number("slotward_last_backup_time"),
             open_slots: number("slotward_open_slots"),
             link_error: error.filter(|_| !is_up),
+            copies: CopyStatus::from_info(info),
             silent: None,
         }
     }

@@ -302,6 +302,8 @@ impl Report {
             lines.push("if this lasts, `slotward cluster recover` shows a plan".to_owned());
         }
         for node in self.nodes() {
+            let endless = node.figures.copies.iter().filter(|copy| copy.falling_behind);
+            lines.extend(endless.map(|copy| format!("{}: {copy}", node.address)));
             if let Some(count @ 1..) = node.rollback_files {
                 lines.push(format!(
                     "{} keeps discarded data in {count} rollback file{}: see `slotward cluster rollback`",

@@ -1,7 +1,7 @@
 //! Renders the status as a table.
 
 use comfy_table::{Table, presets};
-use slotward_admin_client::output::short_bytes;
+use slotward_admin_client::output::{format_duration, short_bytes};
 use slotward_admin_client::terminal;
 
 use super::node_stats::NodeStats;
@@ -120,6 +120,9 @@ fn notes(report: &Report, now: u64) -> Vec<String> {
         if node.figures.last_save_ok == Some(false) {
             lines.push(format!("{}: the last write of its snapshot or AOF failed", node.address));
         }
+        // The others are among the problems.
+        let advancing = node.figures.copies.iter().filter(|copy| !copy.falling_behind);
+        lines.extend(advancing.map(|copy| format!("{}: {copy}", node.address)));
         if let Some(count @ 1..) = open_slots {
             lines.push(format!("{}: slots moved key by key: {count}", node.address));
         }
@@ -205,16 +208,6 @@ fn node_cells(node: &NodeReport, role: &str, now: u64) -> Vec<String> {
     ]
 }
 
-/// Formats a duration in its largest unit.
-fn format_duration(seconds: u64) -> String {
-    match seconds {
-        0..120 => format!("{seconds} s"),
-        120..7200 => format!("{} min", seconds / 60),
-        7200..172_800 => format!("{} h", seconds / 3600),
-        _ => format!("{} days", seconds / 86_400),
-    }
-}
-
 /// Abbreviates a node ID.
 fn short_id(id: &str) -> &str {
     id.get(..8).unwrap_or(id)
@@ -273,7 +266,11 @@ mod tests {
             "shards":[{"name":"shard-1","state":"failing over","epoch":4,
               "slots":[[0,5460],[9000,9000]],"members":[
               {"id":"0123456789abcdef","address":"n:7000","role":"master","state":"online",
-               "link":"none","offset":120,"lag":0,"serving":true,"lease_ms_left":870},
+               "link":"none","offset":120,"lag":0,"serving":true,"lease_ms_left":870,"copies":[
+                {"kind":"full-sync","peer":"n:7004","phase":"snapshot","sent_bytes":1,"left_bytes":2,
+                 "spooled_bytes":0,"send_rate":3,"write_rate":0,"seconds_left":9,"falling_behind":false},
+                {"kind":"slot-move","peer":"n:7001","phase":"changes","sent_bytes":1,"left_bytes":2,
+                 "spooled_bytes":0,"send_rate":3,"write_rate":4,"seconds_left":null,"falling_behind":true}]},
               {"id":"fedcba9876543210","address":"n:7003","role":"replica","state":"online",
                "link":"up","offset":100,"lag":20,"serving":false,"lease_ms_left":0,"memory_bytes":1572864,
                "memory_limit_bytes":4294967296,"keys":12,"last_save":1000,"last_save_ok":true,
@@ -296,6 +293,8 @@ mod tests {
             "s:2 (down)",
             "1.5M of 4.0G",
             "60 min",
+            "n:7000: full sync to n:7004: 1B sent, 2B left",
+            "n:7000: slot move to n:7001 cannot finish",
             "shard-1 has no working master",
             "n:7003 knows a newer topology than the sentinels",
             "n:7003 keeps discarded data in 2 rollback files",
