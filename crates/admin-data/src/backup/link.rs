@@ -3,6 +3,7 @@
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::{self, TryRecvError};
 use std::time::{Duration, Instant};
 
 use slotward_admin_client::access::Access;
@@ -12,6 +13,7 @@ use slotward_replication::{
     Framing, Handshake, HandshakeError, HandshakeParams, Payload, PayloadProgress, Resume,
     SyncGrant,
 };
+use slotward_resp::info::field;
 use slotward_resp::{KnownError, encode_command};
 
 /// Timeout for establishing the connection.
@@ -22,6 +24,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 const ACK_PERIOD: Duration = Duration::from_secs(1);
 const READ_BUFFER_BYTES: usize = 256 << 10;
+/// Beyond this, a link that is ahead of its consumer reads only enough to stay open.
+const READ_AHEAD_BYTES: usize = 64 << 20;
 
 /// The reason a link ended.
 #[derive(Debug, thiserror::Error)]
@@ -38,6 +42,40 @@ pub(crate) enum LinkError {
     /// The idle timeout expired.
     #[error("the link to a node timed out")]
     TimedOut,
+    /// The node had too many writes waiting for the link.
+    #[error(
+        "{0} closed the link, because the writes during its snapshot exceeded its \
+         client-output-buffer-limit for replicas. If it has the memory for them, lift the limit for \
+         the time of the copy: CONFIG SET client-output-buffer-limit \"replica 0 0 0\""
+    )]
+    OutputLimit(String),
+}
+
+/// Finds out whether a node has closed a link for its output buffer limit, which it does silently.
+pub(crate) struct OutputLimitWatch<'a> {
+    access: &'a Access,
+    address: &'a str,
+    count_before: Option<u64>,
+}
+
+impl<'a> OutputLimitWatch<'a> {
+    /// Call before the link is opened.
+    pub(crate) fn start(access: &'a Access, address: &'a str) -> OutputLimitWatch<'a> {
+        OutputLimitWatch { access, address, count_before: limit_disconnections(access, address) }
+    }
+
+    /// Replaces the error of a broken link by its cause, if that is the limit.
+    pub(crate) fn explain(&self, error: anyhow::Error) -> anyhow::Error {
+        let is_limit = matches!(error.downcast_ref(), Some(LinkError::Broken(_)))
+            && self.count_before.is_some()
+            && limit_disconnections(self.access, self.address) > self.count_before;
+        if is_limit { LinkError::OutputLimit(self.address.to_owned()).into() } else { error }
+    }
+}
+
+fn limit_disconnections(access: &Access, address: &str) -> Option<u64> {
+    let info = access.connect(address).ok()?.text(&["INFO", "stats"]).ok()?;
+    field(&info, "client_output_buffer_limit_disconnections")?.parse().ok()
 }
 
 /// A replication link to a node.
@@ -173,11 +211,30 @@ impl NodeStream {
         }
     }
 
-    /// Keeps the link alive for one poll interval without reading.
-    pub(crate) fn wait(&mut self) -> Result<(), LinkError> {
-        std::thread::sleep(POLL_INTERVAL);
-        self.last_received = Instant::now();
-        if self.last_ack.elapsed() >= ACK_PERIOD { self.acknowledge() } else { Ok(()) }
+    /// Keeps the link open for a moment while nobody consumes it. [`NodeStream::stream`] returns
+    /// the bytes later.
+    pub(crate) fn read_ahead(&mut self) -> Result<(), LinkError> {
+        // A node closes a link that accepts nothing, even if it acknowledges.
+        if self.received.len() >= READ_AHEAD_BYTES {
+            std::thread::sleep(ACK_PERIOD);
+        }
+        if self.last_ack.elapsed() >= ACK_PERIOD {
+            self.acknowledge()?;
+        }
+        self.receive()
+    }
+
+    /// Keeps the link open during `work`. If it breaks meanwhile, its next use fails too.
+    pub(crate) fn keep_open_during<T>(&mut self, work: impl FnOnce() -> T) -> T {
+        std::thread::scope(|scope| {
+            let (_working, ended) = mpsc::channel::<()>();
+            scope.spawn(move || {
+                // Most work is over before it is worth a read, which would have to time out.
+                let _ = ended.recv_timeout(POLL_INTERVAL);
+                while ended.try_recv() == Err(TryRecvError::Empty) && self.read_ahead().is_ok() {}
+            });
+            work()
+        })
     }
 
     /// Returns the next bytes of the stream; empty if none arrive within one poll interval.
@@ -214,4 +271,40 @@ fn is_timeout(error: &io::Error) -> bool {
         error.kind(),
         io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut | io::ErrorKind::Interrupted
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{Read, Write};
+    use std::os::unix::net::UnixStream;
+
+    use super::*;
+
+    #[test]
+    fn a_link_reads_and_acknowledges_during_other_work() {
+        let (socket, mut node) = UnixStream::pair().unwrap();
+        socket.set_read_timeout(Some(POLL_INTERVAL)).unwrap();
+        node.set_write_timeout(Some(CONNECT_TIMEOUT)).unwrap();
+        node.set_read_timeout(Some(CONNECT_TIMEOUT)).unwrap();
+        let mut link = NodeStream {
+            stream: Box::new(socket),
+            received: Vec::new(),
+            read_buffer: vec![0; READ_BUFFER_BYTES],
+            last_received: Instant::now(),
+            last_ack: Instant::now(),
+            acked_offset: 0,
+            cancelled: Arc::default(),
+        };
+        // More than the socket holds.
+        let log = vec![7; 4 << 20];
+        link.keep_open_during(|| {
+            node.write_all(&log).unwrap();
+            node.read_exact(&mut [0; 4]).unwrap();
+        });
+        let mut received = Vec::new();
+        while received.len() < log.len() {
+            received.extend(link.stream().unwrap());
+        }
+        assert!(received == log);
+    }
 }

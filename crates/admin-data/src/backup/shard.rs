@@ -16,21 +16,18 @@ use slotward_types::{ReplId, ReplOffset};
 use super::archive::{Archive, FileDigest, FileWriter};
 use super::cut::{CutPoint, empty_master_point};
 use super::follow::{Follower, Queue};
-use super::link::{LinkError, NodeStream};
+use super::link::{LinkError, NodeStream, OutputLimitWatch};
 use super::manifest::{ShardCopy, shard_file};
 use super::ownership::Claim;
 use super::trial::SnapshotValidator;
 
-/// Maximum number of log bytes buffered while waiting for the cut, which is taken soon after the
-/// last shard starts. Any excess waits on the node.
-const READ_AHEAD_BYTES_MAX: usize = 64 << 20;
 /// Size of the snapshot prefix that is searched for AUX fields.
 const HEAD_BYTES: usize = 4 << 10;
 
 /// Progress reports from a shard's thread until the backup is complete.
 pub(super) enum Report {
-    /// The node has started sending a snapshot taken at some offset.
-    Started,
+    /// The node at this address has started sending a snapshot taken at some offset.
+    Started(String),
     /// The shard is stored up to the cut.
     Copied(Box<ShardCopy>),
     Failed(anyhow::Error),
@@ -73,9 +70,12 @@ impl Copier<'_> {
     pub(super) fn run(self, reports: &Sender<(usize, Report)>, cut_notices: &Receiver<CutNotice>) {
         // The receiver is gone if the backup was cancelled.
         let send = |report| _ = reports.send((self.index, report));
+        let source = self.access.best_source(self.shard);
+        let output_limit = OutputLimitWatch::start(self.access, &source);
         let copy = || {
-            let mut snapshot = self.store_snapshot(|| send(Report::Started))?;
-            let CutNotice { point, claim, queue } = wait_for_cut(cut_notices, &mut snapshot)?;
+            let on_start = || send(Report::Started(source.clone()));
+            let mut snapshot = self.store_snapshot(source.clone(), on_start)?;
+            let CutNotice { point, claim, queue } = wait_for_cut(cut_notices, &mut snapshot.link)?;
             send(Report::Copied(Box::new(self.store_until(point, claim, &mut snapshot)?)));
             if let Some(queue) = queue {
                 Follower::new(&self, &queue, self.index, snapshot.link, point)
@@ -84,13 +84,13 @@ impl Copier<'_> {
             anyhow::Ok(())
         };
         if let Err(error) = copy() {
-            send(Report::Failed(error));
+            send(Report::Failed(output_limit.explain(error)));
         }
     }
 
     /// Adds a master without slots to a running chain, and follows it. A failure leaves the chain as it is.
     pub(super) fn join(self, queue: &Queue) -> anyhow::Result<()> {
-        let mut snapshot = self.store_snapshot(|| ())?;
+        let mut snapshot = self.store_snapshot(self.access.best_source(self.shard), || ())?;
         let point = empty_master_point(&mut self.access.connect(&self.shard.master)?)?;
         let index = queue.add_shard(self.store_until(point, Claim::default(), &mut snapshot)?);
         Follower::new(&self, queue, index, snapshot.link, point).run(snapshot.buffered);
@@ -102,18 +102,18 @@ impl Copier<'_> {
     }
 
     /// Estimates an upper bound of the snapshot's size, which rarely exceeds the node's memory
-    /// usage.
+    /// usage and its offloaded values.
     fn estimate_size(&self, source: &str, framing: &Framing) -> u64 {
         if let Framing::Length(bytes) = framing {
             return *bytes;
         }
-        let info = self.access.connect(source).and_then(|mut it| it.text(&["INFO", "memory"]));
-        let used = info.ok().and_then(|info| field(&info, "used_memory")?.parse::<u64>().ok());
-        used.unwrap_or_default().saturating_mul(2)
+        let info = self.access.connect(source).and_then(|mut it| it.text(&["INFO"]));
+        let info = info.unwrap_or_default();
+        let sizes = ["used_memory", "tier_data_bytes"].into_iter();
+        sizes.filter_map(|name| field(&info, name)?.parse::<u64>().ok()).sum::<u64>() * 2
     }
 
-    fn store_snapshot(&self, on_start: impl FnOnce()) -> anyhow::Result<Snapshot> {
-        let source = self.access.best_source(self.shard);
+    fn store_snapshot(&self, source: String, on_start: impl FnOnce()) -> anyhow::Result<Snapshot> {
         let (mut link, granted) = NodeStream::open(self.access, &source, None, &self.cancelled)?;
         let SyncGrant::Full { id, offset, framing } = granted else {
             bail!("{source} did not grant a full sync");
@@ -137,8 +137,11 @@ impl Copier<'_> {
             }
             base.write_all(bytes).context("cannot write the data set")
         })?;
-        validator.map_or(Ok(()), SnapshotValidator::finish)?;
-        let file = base.finish()?;
+        // A store may take minutes to assemble or to sync a large file.
+        let file = link.keep_open_during(|| {
+            validator.map_or(Ok(()), SnapshotValidator::finish)?;
+            base.finish()
+        })?;
         Ok(Snapshot {
             link,
             buffered: Vec::new(),
@@ -196,7 +199,7 @@ impl Copier<'_> {
             buffered.drain(..part);
             left -= part;
             if left == 0 {
-                return log.finish().map(Some);
+                return link.keep_open_during(|| log.finish()).map(Some);
             }
             *buffered = link.stream()?;
         }
@@ -206,17 +209,13 @@ impl Copier<'_> {
 /// Waits for the cut while keeping the link alive.
 fn wait_for_cut(
     cut_notices: &Receiver<CutNotice>,
-    snapshot: &mut Snapshot,
+    link: &mut NodeStream,
 ) -> anyhow::Result<CutNotice> {
-    let Snapshot { link, buffered, .. } = snapshot;
     loop {
         match cut_notices.try_recv() {
             Ok(cut) => return Ok(cut),
             Err(TryRecvError::Disconnected) => return Err(LinkError::Cancelled.into()),
-            Err(TryRecvError::Empty) if buffered.len() < READ_AHEAD_BYTES_MAX => {
-                buffered.extend(link.stream()?);
-            }
-            Err(TryRecvError::Empty) => link.wait()?,
+            Err(TryRecvError::Empty) => link.read_ahead()?,
         }
     }
 }

@@ -13,7 +13,8 @@ use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
 use jiff::Timestamp;
 use slotward_admin_client::access::{Access, Topology};
 use slotward_admin_client::client::ClientError;
-use slotward_admin_client::output::{report, warn};
+use slotward_admin_client::copies::{self, CopyKind, CopyStatus};
+use slotward_admin_client::output::{note, report, warn};
 use slotward_admin_client::stop;
 use slotward_backup_store::{Store, StoreOptions, UploadOptions};
 use slotward_resp::info::field;
@@ -153,8 +154,13 @@ pub(crate) fn run(access: &Access, options: &Options) -> anyhow::Result<()> {
         let Err(error) = attempt.take_backup() else { return Ok(()) };
         attempts += 1;
         has_followed |= attempt.phase == Phase::Complete;
-        let is_retryable =
-            (error.is::<LinkError>() || error.is::<ClientError>()) && attempts < ATTEMPTS_MAX;
+        let is_transient = match error.downcast_ref() {
+            // Another snapshot would burden the node, and end in the same way.
+            Some(LinkError::OutputLimit(_)) => false,
+            Some(_) => true,
+            None => error.is::<ClientError>(),
+        };
+        let is_retryable = is_transient && attempts < ATTEMPTS_MAX;
         let error = attempt.clean_up(error);
         if stop::is_requested() || !(has_followed || is_retryable) {
             return Err(error);
@@ -244,15 +250,19 @@ impl<'a> Attempt<'a> {
         removal::reserve(self.archive, &self.options.store)?;
         self.phase = Phase::Copying;
         thread::scope(|scope| {
-            let ((sender, reports), bars) = (channel(), MultiProgress::new());
-            let mut copiers =
-                Copiers { reports, cut_notices: Vec::new(), cancelled: Arc::default() };
+            let (sender, reports) = channel();
+            let mut copiers = Copiers {
+                reports,
+                cut_notices: Vec::new(),
+                cancelled: Arc::default(),
+                bars: MultiProgress::new(),
+            };
             for (index, shard) in topology.shards.iter().enumerate() {
                 let (cut_sender, cut_notices) = channel();
                 copiers.cut_notices.push(cut_sender);
                 let reports = sender.clone();
                 let cancelled = Arc::clone(&copiers.cancelled);
-                let bar = bars.add(bar(index));
+                let bar = copiers.bars.add(bar(index));
                 let copier = Copier {
                     access: self.access,
                     archive: self.archive,
@@ -279,7 +289,10 @@ impl<'a> Attempt<'a> {
     where
         'a: 's,
     {
-        copiers.gather(|report| matches!(report, Report::Started).then_some(()))?;
+        let sources = copiers.gather(
+            |report| if let Report::Started(source) = report { Some(source) } else { None },
+            || (),
+        )?;
         let masters: Vec<&str> =
             topology.shards.iter().map(|shard| shard.master.as_str()).collect();
         let mut pool = Pool::new(self.access);
@@ -320,9 +333,10 @@ impl<'a> Attempt<'a> {
             at: cut.at,
             held_ms: u64::try_from(cut.paused.as_millis())?,
             is_cluster: topology.is_cluster,
-            shards: copiers.gather(|report| {
-                if let Report::Copied(copy) = report { Some(*copy) } else { None }
-            })?,
+            shards: copiers.gather(
+                |report| if let Report::Copied(copy) = report { Some(*copy) } else { None },
+                || copiers.show_progress(self.access, &sources),
+            )?,
             is_followed: self.options.follow,
             ..Manifest::default()
         };
@@ -391,17 +405,36 @@ struct Copiers {
     reports: Receiver<(usize, Report)>,
     cut_notices: Vec<Sender<CutNotice>>,
     cancelled: Arc<AtomicBool>,
+    bars: MultiProgress,
 }
 
 impl Copiers {
-    /// Waits for one report from each shard.
-    fn gather<T>(&self, pick: impl Fn(Report) -> Option<T>) -> anyhow::Result<Vec<T>> {
+    /// Prints what the sources report, since only they know how much is left.
+    fn show_progress(&self, access: &Access, sources: &[String]) {
+        for source in sources {
+            for copy in CopyStatus::query(access, source, &[CopyKind::Backup]) {
+                self.bars.suspend(|| note(&format!("{source}: {copy}")));
+            }
+        }
+    }
+
+    /// Waits for one report from each shard, and calls `show_progress` now and then.
+    fn gather<T>(
+        &self,
+        pick: impl Fn(Report) -> Option<T>,
+        show_progress: impl Fn(),
+    ) -> anyhow::Result<Vec<T>> {
         let mut found = BTreeMap::new();
+        let mut shown_at = Instant::now();
         while found.len() < self.cut_notices.len() {
             stop::check()?;
             match self.reports.recv_timeout(Duration::from_millis(100)) {
                 Ok((_, Report::Failed(error))) => return Err(error),
                 Ok((index, report)) => found.extend(pick(report).map(|picked| (index, picked))),
+                Err(RecvTimeoutError::Timeout) if shown_at.elapsed() >= copies::REPORT_INTERVAL => {
+                    show_progress();
+                    shown_at = Instant::now();
+                }
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => {
                     bail!("the threads that copy the shards have ended")

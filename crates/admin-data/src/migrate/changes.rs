@@ -54,6 +54,8 @@ pub(super) struct Changes {
     log_bytes: usize,
     /// The number of times that unknown keys may have changed.
     pub(super) gaps: u64,
+    /// Set when the queue was dropped for its size.
+    pub(super) has_overflowed: bool,
     /// The number of times that index definitions may have changed.
     pub(super) index_changes: u64,
     /// The source's databases that have held keys. Tracking names no database.
@@ -71,6 +73,12 @@ impl Changes {
             || self.tracked.contains(key) && self.log.iter().any(|logged| logged.key == *key)
     }
 
+    /// Whether the queue is so long that copying must come before comparing: an overflow would void
+    /// the comparison.
+    pub(super) fn is_crowded(&self) -> bool {
+        self.queue_bytes > BYTES_MAX / 2
+    }
+
     /// How long the oldest queued key has waited.
     pub(super) fn age(&self) -> Duration {
         self.queue.front().map_or(Duration::ZERO, |(_, since)| since.elapsed())
@@ -85,6 +93,7 @@ impl Changes {
         self.queue.push_back((key, Instant::now()));
         if self.queue_bytes > BYTES_MAX {
             (self.queue, self.queued, self.queue_bytes) = Default::default();
+            self.has_overflowed = true;
             self.gaps += 1;
         }
     }
@@ -220,4 +229,21 @@ fn new_expiry(name: &str, argv: Args<'_>) -> Option<NewExpiry> {
         }
         _ => NewExpiry::None,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_queue_is_crowded_well_before_it_overflows() {
+        let mut changes = Changes::default();
+        let key = |letter| (0, vec![letter; BYTES_MAX / 8]);
+        changes.mark(key(1));
+        assert!(!changes.is_crowded());
+        changes.mark(key(2));
+        assert!(changes.is_crowded() && !changes.has_overflowed);
+        changes.take_keys(1);
+        assert!(!changes.is_crowded());
+    }
 }

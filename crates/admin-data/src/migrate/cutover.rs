@@ -126,7 +126,8 @@ impl Migration<'_> {
                     Err(error) => self.warn_and_wait(fault.insert(error)),
                 }
             }
-            let is_comparing = !self.is_in_sync() && fault.is_none();
+            let is_crowded = self.copier.changes.lock().is_crowded();
+            let is_comparing = !self.is_in_sync() && fault.is_none() && !is_crowded;
             let backlog = self.copier.backlog() as u64;
             if is_comparing || backlog < least_work {
                 least_work = backlog;

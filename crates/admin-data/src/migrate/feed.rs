@@ -22,7 +22,7 @@ use super::deployment::Unavailable;
 use super::discovery::Master;
 use super::{safeguards, watch};
 use crate::backup::STREAM_LIMITS;
-use crate::backup::link::{LinkError, NodeStream};
+use crate::backup::link::{LinkError, NodeStream, OutputLimitWatch};
 use crate::backup::state::strings;
 
 /// Covers the auxiliary fields of a snapshot.
@@ -160,9 +160,13 @@ impl Follower {
         safeguards::check(&mut client)?;
         let has_sentinels = safeguards::has_sentinels(&mut client);
         let has_ended = Arc::clone(&self.cancelled);
+        let access = self.access.clone();
+        let address = self.address.clone();
+        let output_limit = OutputLimitWatch::start(&access, &address);
         std::thread::scope(|scope| {
             let monitor = scope.spawn(|| safeguards::monitor(&mut client, &has_ended));
-            let outcome = self.run(has_sentinels).map_err(classify);
+            let outcome =
+                self.run(has_sentinels).map_err(|error| classify(output_limit.explain(error)));
             has_ended.store(true, Ordering::Relaxed);
             monitor.join().expect("the monitor does not panic").and(outcome)
         })

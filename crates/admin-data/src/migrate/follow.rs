@@ -203,6 +203,13 @@ impl<'a> Migration<'a> {
         if self.copier.source.has_reconnected {
             self.poll()?;
         }
+        let has_overflowed = std::mem::take(&mut self.copier.changes.lock().has_overflowed);
+        if has_overflowed && self.comparison.is_some() {
+            self.report(
+                "The source changes keys faster than they are copied, so the comparison starts over. \
+                 The migration cannot finish at this rate of writes.",
+            );
+        }
         if self.compared_under != self.conditions() {
             self.comparison = None;
         }
@@ -215,8 +222,9 @@ impl<'a> Migration<'a> {
             self.comparison_count += 1;
         }
         self.copier.round(false)?;
+        let is_crowded = self.copier.changes.lock().is_crowded();
         if let Some(comparison) =
-            self.comparison.as_mut().filter(|comparison| !comparison.is_complete())
+            self.comparison.as_mut().filter(|comparison| !comparison.is_complete() && !is_crowded)
         {
             comparison.step(&mut self.copier)?;
             if comparison.is_complete() {

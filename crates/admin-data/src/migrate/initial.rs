@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, ensure};
 use indicatif::HumanBytes;
 use parking_lot::Mutex;
+use slotward_admin_client::copies::{CopyKind, CopyStatus};
 use slotward_admin_client::output::{report, warn};
 use slotward_admin_client::stop;
 use slotward_encryption::Policy;
@@ -28,7 +29,28 @@ const UNWRITABLE: &str = "cannot write to --scratch";
 const UNCHANGED: &str = "nothing was changed";
 /// Covers a failover during the check.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
+/// How often an attempt that outlasts [`RETRY_TIMEOUT`] is repeated.
+const LONG_RETRIES_MAX: u32 = 2;
 const CLOCK_SKEW_MS_MAX: i64 = 1000;
+
+/// Limits the retries of a step by the time for which it has been failing, not working.
+#[derive(Default)]
+struct Retries {
+    failing_since: Option<Instant>,
+    long_count: u32,
+}
+
+impl Retries {
+    /// Whether to repeat an attempt that has just failed.
+    fn allows(&mut self, started: Instant, now: Instant) -> bool {
+        if now - started >= RETRY_TIMEOUT {
+            self.long_count += 1;
+            self.failing_since = None;
+        }
+        self.long_count <= LONG_RETRIES_MAX
+            && now - *self.failing_since.get_or_insert(now) < RETRY_TIMEOUT
+    }
+}
 
 impl Migration<'_> {
     /// Checks that the target can take the source's data and, unless this is a dry run, copies it.
@@ -181,9 +203,10 @@ impl Migration<'_> {
         &mut self,
         mut run: impl FnMut(&mut Self) -> anyhow::Result<T>,
     ) -> anyhow::Result<T> {
-        let mut first_failure = None;
+        let mut retries = Retries::default();
         loop {
             stop::check()?;
+            let started = Instant::now();
             match self
                 .copier
                 .source
@@ -191,11 +214,7 @@ impl Migration<'_> {
                 .and_then(|()| self.copier.target.refresh())
                 .and_then(|()| run(self))
             {
-                Err(error)
-                    if is_transient(&error)
-                        && first_failure.get_or_insert_with(Instant::now).elapsed()
-                            < RETRY_TIMEOUT =>
-                {
+                Err(error) if is_transient(&error) && retries.allows(started, Instant::now()) => {
                     self.warn_and_wait(&error)
                 }
                 outcome => return outcome,
@@ -281,6 +300,12 @@ impl Migration<'_> {
                     "Receiving snapshots: {}.",
                     HumanBytes(feeds.values().map(|feed| feed.progress().snapshot_bytes).sum())
                 ));
+                let access = &self.copier.source.access;
+                for address in feeds.keys() {
+                    for copy in CopyStatus::query(access, address, &[CopyKind::Backup]) {
+                        report(&format!("{address}: {copy}."));
+                    }
+                }
             }
         }
         Ok((Dataset::from_snapshots(&self.scratch, snapshots), feeds))
@@ -352,5 +377,22 @@ impl Migration<'_> {
             }
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_time_of_a_long_attempt_does_not_use_up_the_retries() {
+        let start = Instant::now();
+        let run = |attempts: &[(u64, u64)]| {
+            let mut retries = Retries::default();
+            let at = |seconds| start + Duration::from_secs(seconds);
+            attempts.iter().take_while(|(from, to)| retries.allows(at(*from), at(*to))).count()
+        };
+        assert_eq!(run(&[(0, 1), (30, 31), (70, 71)]), 2);
+        assert_eq!(run(&[(0, 1), (1, 900), (900, 901), (901, 1800), (1800, 2700)]), 4);
     }
 }

@@ -273,14 +273,23 @@ impl Segmenter<'_> {
             second: self.second,
             ..LogSegment::default()
         };
-        let segment = LogSegment {
+        let mut segment = LogSegment {
             log: self.file.take().map(FileWriter::finish).transpose()?,
             losses: self.loss_detector.take(),
             ..std::mem::replace(&mut self.segment, next)
         };
-        let log =
+        let mut log =
             if std::mem::take(&mut self.has_commands) { self.log.clone() } else { Vec::new() };
         self.log.clear();
+        let name = shard_file(Some(self.number), self.index, "aof");
+        // After an error, the uploader tries again.
+        if !log.is_empty()
+            && self.queue.is_crowded(until)
+            && let Ok(file) = self.copier.archive.put(&name, &log, false)
+        {
+            segment.log = Some(file);
+            log = Vec::new();
+        }
         self.queue.push(self.index, PendingSegment { until, segment, log });
         (self.closed_until, self.number) = (until, self.number + 1);
         self.queue.check_capacity()

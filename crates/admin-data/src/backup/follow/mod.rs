@@ -32,6 +32,8 @@ pub(super) use uploader::Uploader;
 
 /// Maximum number of bytes buffered in memory while the store is down.
 const QUEUE_BYTES_MAX: usize = 512 << 20;
+/// A follower whose segment ended longer ago is reading a backlog.
+const BACKLOG_AGE_S: i64 = 5;
 
 /// A shard's part of an increment.
 struct PendingSegment {
@@ -85,6 +87,8 @@ struct State {
     claims: Vec<Claim>,
     changes: VecDeque<(i64, Kind, Vec<u8>)>,
     bytes: usize,
+    /// Whether the uploader is writing an increment.
+    is_uploading: bool,
     topology: Topology,
     /// The replication ids of the followed shards, with their indexes. A node reports only its last
     /// two, so the monitor also needs those that only a follower has seen.
@@ -106,6 +110,7 @@ impl Queue {
             claims: Vec::new(),
             changes: VecDeque::new(),
             bytes: 0,
+            is_uploading: false,
             topology: topology.clone(),
             repl_ids: cut.points.iter().map(|point| point.repl_id.to_string()).zip(0..).collect(),
             verified_until: clock_ms / 1000,
@@ -177,6 +182,12 @@ impl Queue {
         Some(index)
     }
 
+    /// Whether a follower should write the log of the segment that ends at `until` to the store itself.
+    fn is_crowded(&self, until: i64) -> bool {
+        let state = self.state.lock();
+        is_crowded(state.bytes, state.is_uploading, self.now_ms() / 1000 - until)
+    }
+
     fn push(&self, shard: usize, segment: PendingSegment) {
         let mut state = self.state.lock();
         state.bytes += segment.memory();
@@ -193,7 +204,27 @@ impl Queue {
     }
 }
 
+/// The queue is meant for outages of the store. It must not fill up while the uploader waits for
+/// another shard's snapshot or log, nor with the backlog of a long snapshot, which can stay on the node.
+fn is_crowded(queued_bytes: usize, is_uploading: bool, segment_age_s: i64) -> bool {
+    queued_bytes > QUEUE_BYTES_MAX / 4 && (!is_uploading || segment_age_s > BACKLOG_AGE_S)
+}
+
 /// The replication ids whose history a node has, the current one first.
 fn replication_ids(info: &str) -> impl Iterator<Item = &str> {
     ["master_replid", "master_replid2"].into_iter().filter_map(|name| field(info, name))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_outage_fills_the_queue() {
+        let half = QUEUE_BYTES_MAX / 2;
+        assert!(is_crowded(half, false, 0), "another shard is still copying");
+        assert!(is_crowded(half, true, 600), "the backlog of a snapshot");
+        assert!(!is_crowded(half, true, 0), "the store does not answer");
+        assert!(!is_crowded(0, false, 600));
+    }
 }

@@ -61,7 +61,9 @@ impl<'a> Uploader<'a> {
                 self.queue.end_at((self.queue.now_ms() + 500) / 1000 + 1, None);
             }
             if let Some(pending) = self.next_increment() {
+                self.queue.state.lock().is_uploading = true;
                 self.upload(pending)?;
+                self.queue.state.lock().is_uploading = false;
                 last_progress = Instant::now();
             } else {
                 ensure!(

@@ -253,7 +253,7 @@ impl<'a> Cluster<'a> {
                 .context("the indexes cannot be restored (--skip-indexes)")?;
         }
         for master in self.masters.iter_mut().filter(|master| master.holds_keys()) {
-            master.client.call(&["FLUSHALL", "SYNC"])?;
+            master.drop_keys()?;
         }
         Ok(())
     }
@@ -409,6 +409,36 @@ impl Master {
 
     pub(super) fn holds_keys(&self) -> bool {
         self.info.lines().any(|line| line.starts_with("db") && line.contains(":keys="))
+    }
+
+    /// Deletes all keys, and waits until there is room for new ones.
+    fn drop_keys(&mut self) -> anyhow::Result<()> {
+        if field(&self.info, "slotward_version").is_some() {
+            self.client.call(&["FLUSHALL", "SYNC"])?;
+            return Ok(());
+        }
+        // With `SYNC`, Redis and Valkey answer nobody until they have freed every key.
+        self.client.call(&["FLUSHALL", "ASYNC"])?;
+        let mut memory_min = u64::MAX;
+        let mut progressed_at = Instant::now();
+        loop {
+            let info = self.client.text(&["INFO", "memory"])?;
+            let number = |name| field(&info, name).and_then(|it| it.parse().ok()).unwrap_or(0);
+            if number("lazyfree_pending_objects") == 0 {
+                return Ok(());
+            }
+            if number("used_memory") < memory_min {
+                memory_min = number("used_memory");
+                progressed_at = Instant::now();
+            }
+            let address = &self.address;
+            ensure!(
+                progressed_at.elapsed() < REPLY_TIMEOUT,
+                "{address} does not free its old keys"
+            );
+            stop::check()?;
+            stop::sleep(Duration::from_millis(20));
+        }
     }
 
     /// A number in `info`; 0 if it is missing.
