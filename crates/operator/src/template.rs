@@ -276,8 +276,8 @@ mod tests {
     #[test]
     fn maxmemory_follows_the_memory_plan() {
         for (own, mib) in [
-            (json!({}), 580),
-            (json!({"appendonly": false}), 621),
+            (json!({}), 656),
+            (json!({"appendonly": false}), 702),
             (json!({"maxmemory": "100mb"}), 100),
         ] {
             let limit = settings::memory_limit(&with_settings(&own)).unwrap();

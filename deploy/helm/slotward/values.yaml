@@ -39,7 +39,7 @@ settings:
 #  maxmemory-policy: allkeys-lru
 
 # maxmemory as a percentage of the memory limit below, unless `settings` sets maxmemory. With 0, it is the most that
-# leaves room for fragmentation, snapshots and full syncs (docs/operate/guarantees.md#memory): 580 MiB of 1 GiB.
+# leaves room for fragmentation, snapshots and full syncs (docs/operate/guarantees.md#memory): 656 MiB of 1 GiB.
 maxmemoryPercent: 0
 resources:
   requests: {cpu: 100m, memory: 1Gi}

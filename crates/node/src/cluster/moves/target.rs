@@ -15,6 +15,7 @@ use tokio::sync::{mpsc, oneshot};
 use super::{TICK, wire};
 use crate::execution::conn::DetachedConnection;
 use crate::execution::replica_lag;
+use crate::node::Node;
 use crate::state::moves::{Event, StageAck};
 
 /// Bytes per socket read.
@@ -24,6 +25,8 @@ const PIECE_BYTES_MAX: usize = 1 << 30;
 /// Smaller pieces come at the pace of the source's clients, which may be paused and waiting for them.
 const PACED_BYTES_MIN: usize = 64 << 10;
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
+/// How much later than the source this node may learn of a move.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Identifies an incoming copy and its sender.
 #[derive(Debug, Clone, Copy)]
@@ -38,16 +41,28 @@ pub struct Source {
 
 /// Serves the source's master until its connection ends, or is refused.
 pub async fn serve(detached: Rc<DetachedConnection>, source: Source) {
-    let (acks, pending_acks) = mpsc::unbounded_channel();
-    let Source { key, attempt, from } = source;
-    let (done, opened) = oneshot::channel();
-    detached.worker.node.cluster.moves.send(Event::Opened { key, attempt, from, acks, done });
-    if opened.await.is_err() {
-        return;
-    }
+    let Some(pending_acks) = open(&detached.worker.node, source).await else { return };
     if let Err(error) = receive_pieces(&detached, source, pending_acks).await {
-        tracing::debug!("slot move {}, attempt {attempt}: {error:#}", key.id);
+        tracing::debug!("slot move {}, attempt {}: {error:#}", source.key.id, source.attempt);
     }
+}
+
+/// Offers the connection to the state machine, which refuses it until this node too has learned of the
+/// move. To the machine, a later offer is just a connection that took longer.
+async fn open(node: &Node, source: Source) -> Option<mpsc::UnboundedReceiver<StageAck>> {
+    let Source { key, attempt, from } = source;
+    let started_at = Instant::now();
+    while started_at.elapsed() < OPEN_TIMEOUT {
+        let (acks, pending_acks) = mpsc::unbounded_channel();
+        let (done, opened) = oneshot::channel();
+        node.cluster.moves.send(Event::Opened { key, attempt, from, acks, done });
+        opened.await.ok()?;
+        if !pending_acks.is_closed() {
+            return Some(pending_acks);
+        }
+        tokio::time::sleep(TICK).await;
+    }
+    None
 }
 
 /// Keeps the source from taking slow progress for a stall.
