@@ -1,4 +1,8 @@
-//! `DUMP` and `RESTORE`: Redis-compatible value serialization.
+//! `DUMP` and `RESTORE`: Redis-compatible value serialization. `RESTORE-PIECE` continues a large
+//! value.
+
+#[cfg(test)]
+mod piece_tests;
 
 use slotward_keyspace::{ExpiryPolicy, ValueRef};
 use slotward_rdb::{RdbError, ReadLimits};
@@ -11,7 +15,7 @@ use crate::command::{Arity, Command, Flags, Run, ValueUse};
 use crate::effects::EventClass;
 use crate::error::CmdError;
 use crate::keys::{Access, KeySpec};
-use crate::settings::delete_command;
+use crate::settings::{DataSettings, delete_command};
 
 const RESTORE_ARGS: &[Arg] = &[
     Arg::key("key"),
@@ -72,6 +76,25 @@ pub(crate) const COMMANDS: &[Command] = &[
         summary: "Like `RESTORE`, for a slot that is being imported.",
         script: "> RESTORE-ASKING k 0 \"\\x00\\xc0\\n\\n\\x00n\\x9fWE\\x0e\\xaec\\xbb\"\nOK\n",
         ..RESTORE
+    },
+    Command {
+        name: "restore-piece",
+        arity: Arity::Exactly(3),
+        flags: Flags::WRITE.union(Flags::DENYOOM),
+        categories: &["dangerous"],
+        keys: &[KeySpec::at(1, Access::CHANGE)],
+        args: &[Arg::key("key"), Arg::string("piece")],
+        since: "1.0.0",
+        summary: "Internal: extends a large value that a slot move or a restore copies in pieces.",
+        complexity: "O(N) with the size of the piece.",
+        run: Run::Data(restore_piece),
+        script: concat!(
+            "> RPUSH k a\n1\n",
+            r#"> RESTORE-PIECE k "\x02\x01\x01\x01b\x00\n\x00\x00\x00\x00\x00\x00\x00\x00\x00""#,
+            "\n1\n> LRANGE k 0 -1\n1) a\n2) b\n",
+            "> RESTORE-PIECE k x\n(error) ERR DUMP payload version or checksum are wrong\n",
+        ),
+        ..Command::BLANK
     },
 ];
 
@@ -134,31 +157,19 @@ impl Options {
     }
 }
 
-fn restore(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let options = Options::parse(call)?;
-    let key = call.key(1);
-    if !options.replace && call.db.exists(&key) {
-        return Err(CmdError::text("BUSYKEY Target key name already exists."));
+fn read_limits(settings: &DataSettings) -> ReadLimits {
+    ReadLimits {
+        string_bytes_max: settings.stored_bytes_max() as u64,
+        decompressed_bytes_max: settings.memory_limit.bytes as u64,
     }
-    let ttl = call.int(2)?;
-    if ttl < 0 {
-        return Err(CmdError::text("ERR Invalid TTL value, must be >= 0"));
-    }
-    let read_limits = ReadLimits {
-        string_bytes_max: call.settings.stored_bytes_max() as u64,
-        decompressed_bytes_max: call.settings.memory_limit.bytes as u64,
-    };
-    // This is how a module's write reaches a replica. If the old value were freed after the new one is
-    // loaded, a module that keeps an index of its keys would take the key out of it.
-    if call.db.policy() == ExpiryPolicy::Ignore && call.db.module_value(&key).is_some() {
-        call.db.remove(&key);
-    }
-    let value = slotward_rdb::restore(call.arg(3), &call.settings.limits, read_limits);
-    let value = value.map_err(|error| match error {
+}
+
+fn payload_error(error: RdbError, settings: &DataSettings) -> CmdError {
+    match error {
         RdbError::BadVersion(_) | RdbError::BadChecksum => {
             CmdError::text("ERR DUMP payload version or checksum are wrong")
         }
-        RdbError::DecompressedTooLarge => call.settings.memory_limit.error(),
+        RdbError::DecompressedTooLarge => settings.memory_limit.error(),
         RdbError::ModuleValue { module, .. } => CmdError::Other(
             format!("ERR Bad data format: the module type {module} is not known here").into(),
         ),
@@ -170,7 +181,40 @@ fn restore(call: &mut Call<'_>) -> Result<(), CmdError> {
             CmdError::Other(format!("ERR Bad data format: the type {kind} is not known").into())
         }
         _ => CmdError::text("ERR Bad data format"),
-    })?;
+    }
+}
+
+/// Replies 0 if the key is missing, as after an eviction.
+fn restore_piece(call: &mut Call<'_>) -> Result<(), CmdError> {
+    let key = call.key(1);
+    let piece = call.arg(2);
+    let added = slotward_rdb::add_piece(&mut call.db, &key, piece, read_limits(call.settings));
+    let is_added = added.map_err(|error| payload_error(error, call.settings))?;
+    if is_added {
+        call.effects.add_changes(1);
+    }
+    call.reply.integer(i64::from(is_added));
+    Ok(())
+}
+
+fn restore(call: &mut Call<'_>) -> Result<(), CmdError> {
+    let options = Options::parse(call)?;
+    let key = call.key(1);
+    if !options.replace && call.db.exists(&key) {
+        return Err(CmdError::text("BUSYKEY Target key name already exists."));
+    }
+    let ttl = call.int(2)?;
+    if ttl < 0 {
+        return Err(CmdError::text("ERR Invalid TTL value, must be >= 0"));
+    }
+    // This is how a module's write reaches a replica. If the old value were freed after the new one is
+    // loaded, a module that keeps an index of its keys would take the key out of it.
+    if call.db.policy() == ExpiryPolicy::Ignore && call.db.module_value(&key).is_some() {
+        call.db.remove(&key);
+    }
+    let value =
+        slotward_rdb::restore(call.arg(3), &call.settings.limits, read_limits(call.settings));
+    let value = value.map_err(|error| payload_error(error, call.settings))?;
     call.effects.elements.check(Merge::of(value.as_ref()), || {
         let ttls = if value.as_ref().as_expiring().is_some() { " with member TTLs" } else { "" };
         format!("RESTORE of a {}{ttls}", value.as_ref().type_name())

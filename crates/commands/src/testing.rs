@@ -207,6 +207,16 @@ impl Node {
         digest
     }
 
+    /// A copy of the key's value.
+    #[cfg(test)]
+    pub(crate) fn value(&self, key: &[u8]) -> Option<slotward_keyspace::Value> {
+        let key = self.keyspace.key(key);
+        let mut locked = Locked::from(self.keyspace.lock_blocking(key.slot));
+        let limits = &self.settings.limits;
+        let mut db = Db::new(&self.keyspace, &mut locked, self.db, self.now, self.policy, limits);
+        db.peek(&key).map(|value| value.to_value())
+    }
+
     /// Formats the replication stream as text.
     pub fn stream_text(&self) -> Vec<String> {
         let word = |arg: &[u8]| arg.escape_ascii().to_string();

@@ -8,6 +8,7 @@
 //! Strings are UTF-8. Member names are unique within an object. The cost of evaluating a path is
 //! bounded by the document's size.
 
+mod append;
 mod cbor;
 mod change;
 mod chunked;
@@ -27,6 +28,7 @@ mod tests;
 mod value;
 mod write;
 
+pub use append::NewMember;
 pub use change::{ChangeError, ChangeLimits, Changes};
 pub use document::Document;
 pub use floats::{FloatKind, FloatOverflow, round_float_arrays};

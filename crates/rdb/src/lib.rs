@@ -24,6 +24,7 @@ mod modules;
 mod output;
 mod packed;
 mod parallel;
+mod pieces;
 mod plain;
 mod reader;
 mod skip;
@@ -41,6 +42,7 @@ pub use input::ReadLimits;
 pub use module_data::ModuleData;
 pub use module_values::is_built_in_type;
 pub use parallel::{RawEntries, RdbItem};
+pub use pieces::{ACCEPTS_PIECES_FIELD, PIECE_BYTES, add_piece, needs_pieces, split};
 pub use plain::{PlainField, PlainValue, is_dump_expired};
 pub use reader::{Entry, Event, Reader};
 pub use writer::{

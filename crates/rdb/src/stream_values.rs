@@ -16,7 +16,7 @@ use crate::writer::Dialect;
 
 const CORRUPT: RdbError = RdbError::Corrupt("invalid stream value");
 /// Encodes an unknown `entries_read`.
-const ENTRIES_READ_UNKNOWN: u64 = u64::MAX;
+pub(crate) const ENTRIES_READ_UNKNOWN: u64 = u64::MAX;
 
 /// Writes a stream with its type byte and key.
 pub(crate) fn write(out: &mut Output<'_>, key: &[u8], stream: &Stream) {
@@ -62,7 +62,7 @@ fn write_idempotency(out: &mut Output<'_>, state: &Idempotency) {
     out.number(state.duplicates());
 }
 
-fn write_id(out: &mut Output<'_>, id: StreamId) {
+pub(crate) fn write_id(out: &mut Output<'_>, id: StreamId) {
     out.number(id.ms);
     out.number(id.seq);
 }
@@ -151,11 +151,11 @@ fn read_idempotency(input: &mut AnyInput<'_>) -> Result<Idempotency, RdbError> {
     Ok(state)
 }
 
-fn read_id(input: &mut AnyInput<'_>) -> Result<StreamId, RdbError> {
+pub(crate) fn read_id(input: &mut AnyInput<'_>) -> Result<StreamId, RdbError> {
     Ok(StreamId::new(input.length()?, input.length()?))
 }
 
-fn read_timestamp(input: &mut AnyInput<'_>) -> Result<UnixMillis, RdbError> {
+pub(crate) fn read_timestamp(input: &mut AnyInput<'_>) -> Result<UnixMillis, RdbError> {
     Ok(UnixMillis(i64::from_le_bytes(input.array()?)))
 }
 

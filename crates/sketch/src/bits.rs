@@ -6,7 +6,10 @@
 
 use std::sync::{Arc, LazyLock};
 
-use slotward_types::{Defrag, Relocate, WriteParts, note_retained};
+use slotward_types::{Defrag, ReadParts, Relocate, WriteParts, note_retained};
+
+use crate::pieces::Budget;
+use crate::{BYTES_MAX, TOO_LARGE};
 
 const PAGE_SHIFT: u32 = 16;
 const PAGE_BYTES: usize = 1 << PAGE_SHIFT;
@@ -79,9 +82,25 @@ impl Bits {
         Arc::make_mut(page)
     }
 
-    /// Writes all bytes as one string.
-    pub(crate) fn save(&self, out: &mut impl WriteParts) {
+    /// Writes all bytes as one string, or for a blank filter only their number.
+    pub(crate) fn save(&self, out: &mut impl WriteParts, is_blank: bool) {
+        if is_blank {
+            return out.number(self.len as u64);
+        }
         out.string_in_pieces(self.len, &|visit| self.for_each_page(visit));
+    }
+
+    /// Reads what [`Bits::save`] wrote. A blank filter has a budget.
+    pub(crate) fn load<R: ReadParts>(
+        input: &mut R,
+        blank: Option<&mut Budget>,
+    ) -> Result<Bits, R::Error> {
+        let Some(budget) = blank else { return Ok(Bits::from_bytes(&input.string()?)) };
+        let len = usize::try_from(input.number()?).ok().filter(|len| *len <= BYTES_MAX);
+        let len = len.ok_or(TOO_LARGE)?;
+        // Full pages are allocated when they are written.
+        budget.take(len % PAGE_BYTES)?;
+        Ok(Bits::zeros(len))
     }
 
     pub(crate) fn for_each_page(&self, visit: &mut dyn FnMut(&[u8])) {

@@ -11,6 +11,7 @@ pub use self::valkey::ValkeyRules;
 use crate::BYTES_MAX;
 use crate::bits::Bits;
 use crate::hash::{murmur32, murmur64};
+use crate::pieces::Budget;
 
 #[allow(clippy::approx_constant, reason = "more digits would change some filters' hash count")]
 const LN_2: f64 = 0.693_147_180_559_945;
@@ -295,7 +296,7 @@ impl Bloom {
         })
     }
 
-    fn data_bytes(&self) -> usize {
+    pub(crate) fn data_bytes(&self) -> usize {
         self.layers.iter().map(|layer| layer.data.len()).sum()
     }
 
@@ -353,8 +354,12 @@ impl Bloom {
     pub(crate) const VERSION: u64 = 4;
 
     pub(crate) fn save(&self, out: &mut impl WriteParts) {
+        self.save_as(out, false);
+    }
+
+    pub(crate) fn save_as(&self, out: &mut impl WriteParts, is_blank: bool) {
         if let Some(rules) = &self.valkey {
-            return self.save_for_valkey(rules, out);
+            return self.save_for_valkey(rules, out, is_blank);
         }
         out.number(self.items);
         out.number(self.layers.len() as u64);
@@ -367,12 +372,20 @@ impl Bloom {
             out.double(layer.bits_per_item);
             out.number(layer.bits);
             out.number(layer.bits_log2.into());
-            layer.data.save(out);
+            layer.data.save(out, is_blank);
             out.number(layer.items);
         }
     }
 
     pub(crate) fn load<R: ReadParts>(version: u64, input: &mut R) -> Result<Bloom, R::Error> {
+        Bloom::load_as(version, input, None)
+    }
+
+    pub(crate) fn load_as<R: ReadParts>(
+        version: u64,
+        input: &mut R,
+        mut blank: Option<&mut Budget>,
+    ) -> Result<Bloom, R::Error> {
         let narrow = |number: u64| u32::try_from(number).map_err(|_| INVALID);
         let items = input.number()?;
         let layers = input.number()?;
@@ -388,7 +401,7 @@ impl Bloom {
                 0 => ((capacity as f64 * bits_per_item) as u64, 0),
                 _ => (input.number()?, u8::try_from(input.number()?).map_err(|_| INVALID)?),
             };
-            let data = Bits::from_bytes(&input.string()?);
+            let data = Bits::load(input, blank.as_deref_mut())?;
             let items = input.number()?;
             let layer =
                 Layer { capacity, error, hashes, bits_per_item, bits, bits_log2, data, items };

@@ -7,6 +7,7 @@ use slotward_types::{InvalidParts, ReadParts, WriteParts};
 
 use crate::BYTES_MAX;
 use crate::hash::cell_indexes;
+use crate::pieces::Budget;
 
 const INVALID: InvalidParts = InvalidParts("a count-min sketch");
 
@@ -121,12 +122,35 @@ impl CountMin {
     pub(crate) const VERSION: u64 = 0;
 
     pub(crate) fn save(&self, out: &mut impl WriteParts) {
-        out.number(self.width());
-        out.number(self.depth());
-        out.number(self.total);
+        self.save_blank(out);
         out.string_in_pieces(size_of_val(&self.counters[..]), &|visit| {
             self.counters.iter().for_each(|counter| visit(&counter.to_le_bytes()));
         });
+    }
+
+    pub(crate) fn save_blank(&self, out: &mut impl WriteParts) {
+        out.number(self.width());
+        out.number(self.depth());
+        out.number(self.total);
+    }
+
+    pub(crate) fn load_blank<R: ReadParts>(
+        input: &mut R,
+        budget: &mut Budget,
+    ) -> Result<CountMin, R::Error> {
+        let width = input.number()?;
+        let depth = input.number()?;
+        let total = input.number()?;
+        budget.take(CountMin::len(width, depth).ok_or(INVALID)? * size_of::<u32>())?;
+        Ok(CountMin { total, ..CountMin::new(width, depth).ok_or(INVALID)? })
+    }
+
+    pub(crate) fn counters(&self) -> &[u32] {
+        &self.counters
+    }
+
+    pub(crate) fn counters_mut(&mut self) -> &mut [u32] {
+        &mut self.counters
     }
 
     pub(crate) fn load<R: ReadParts>(input: &mut R) -> Result<CountMin, R::Error> {

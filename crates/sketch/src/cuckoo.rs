@@ -12,6 +12,7 @@ use crate::BYTES_MAX;
 use crate::bits::Bits;
 use crate::bloom::{HeaderReader, locate};
 use crate::hash::murmur64;
+use crate::pieces::Budget;
 
 const INVALID: InvalidParts = InvalidParts("a cuckoo filter");
 const LAYERS_MAX: usize = u16::MAX as usize;
@@ -314,7 +315,7 @@ impl Cuckoo {
         FILTER_OVERHEAD + self.layers.len() * LAYER_OVERHEAD + self.data_bytes()
     }
 
-    fn data_bytes(&self) -> usize {
+    pub(crate) fn data_bytes(&self) -> usize {
         self.layers.iter().map(|layer| layer.data.len()).sum()
     }
 
@@ -345,6 +346,10 @@ impl Cuckoo {
     pub(crate) const VERSION: u64 = 4;
 
     pub(crate) fn save(&self, out: &mut impl WriteParts) {
+        self.save_as(out, false);
+    }
+
+    pub(crate) fn save_as(&self, out: &mut impl WriteParts, is_blank: bool) {
         out.number(self.layers.len() as u64);
         out.number(self.buckets);
         out.number(self.items);
@@ -354,11 +359,19 @@ impl Cuckoo {
         out.number(self.growth.into());
         for layer in &self.layers {
             out.number(layer.buckets);
-            layer.data.save(out);
+            layer.data.save(out, is_blank);
         }
     }
 
     pub(crate) fn load<R: ReadParts>(version: u64, input: &mut R) -> Result<Cuckoo, R::Error> {
+        Cuckoo::load_as(version, input, None)
+    }
+
+    pub(crate) fn load_as<R: ReadParts>(
+        version: u64,
+        input: &mut R,
+        mut blank: Option<&mut Budget>,
+    ) -> Result<Cuckoo, R::Error> {
         let layers = input.number()?;
         let buckets = input.number()?;
         let items = input.number()?;
@@ -381,7 +394,7 @@ impl Cuckoo {
         let mut bytes_left = BYTES_MAX;
         for _ in 0..layers {
             let buckets = if version < 4 { buckets } else { input.number()? };
-            let data = Bits::from_bytes(&input.string()?);
+            let data = Bits::load(input, blank.as_deref_mut())?;
             bytes_left = bytes_left.checked_sub(data.len()).ok_or(crate::TOO_LARGE)?;
             let bytes = buckets.checked_mul(bucket_size);
             if buckets == 0 || bytes != Some(data.len() as u64) {

@@ -13,6 +13,7 @@ mod bloom;
 mod count_min;
 mod cuckoo;
 mod hash;
+mod pieces;
 mod t_digest;
 mod top_k;
 
@@ -22,7 +23,7 @@ pub use cuckoo::{Cuckoo, CuckooFull, CuckooParams};
 pub use hash::murmur64;
 use slotward_types::{Defrag, InvalidParts, ReadParts, WriteParts};
 pub use t_digest::{COMPRESSION_MAX, Summary, TDigest, WeightOverflow};
-pub use top_k::TopK;
+pub use top_k::{StoredItem, TopK};
 
 /// Maximum sketch size. Keeps a dump within the largest replicated command.
 pub const BYTES_MAX: usize = 1023 << 20;
@@ -169,6 +170,16 @@ pub trait SketchType: Into<Sketch> {
     fn of(sketch: &Sketch) -> Option<&Self>;
     /// Downcasts a sketch to this type, mutably.
     fn of_mut(sketch: &mut Sketch) -> Option<&mut Self>;
+}
+
+impl SketchType for Sketch {
+    fn of(sketch: &Sketch) -> Option<&Self> {
+        Some(sketch)
+    }
+
+    fn of_mut(sketch: &mut Sketch) -> Option<&mut Self> {
+        Some(sketch)
+    }
 }
 
 macro_rules! sketch_type {

@@ -11,6 +11,7 @@ use slotward_types::{InvalidParts, ReadParts, WriteParts};
 
 use crate::BYTES_MAX;
 use crate::hash::{cell_indexes, murmur32};
+use crate::pieces::{Budget, read_cells, write_cells};
 
 const INVALID: InvalidParts = InvalidParts("a top-k sketch");
 /// The seed of fingerprints; rows have their indexes as seeds.
@@ -49,6 +50,12 @@ struct HeapEntry {
 }
 
 impl HeapEntry {
+    fn load(fingerprint: u32, count: u32, item: Vec<u8>) -> HeapEntry {
+        // The empty string is a valid item, recognized by its nonzero fingerprint.
+        let is_item = fingerprint != 0 || !item.is_empty();
+        HeapEntry { fingerprint, count, item: is_item.then(|| item.into()) }
+    }
+
     fn item_len(&self) -> usize {
         self.item.as_ref().map_or(0, |item| item.len())
     }
@@ -268,6 +275,80 @@ fn power(mut base: f64, mut exponent: u32) -> f64 {
     result
 }
 
+// --- copying in pieces
+
+/// An entry of the heap. An unused one has only zeros.
+#[derive(Debug)]
+#[allow(missing_docs)]
+pub struct StoredItem<B> {
+    pub fingerprint: u32,
+    pub count: u32,
+    pub item: B,
+}
+
+impl TopK {
+    pub(crate) fn save_blank(&self, out: &mut impl WriteParts) {
+        out.number(self.k());
+        out.number(self.width());
+        out.number(self.depth());
+        out.double(self.decay);
+        out.number(self.draws);
+    }
+
+    pub(crate) fn load_blank<R: ReadParts>(
+        input: &mut R,
+        budget: &mut Budget,
+    ) -> Result<TopK, R::Error> {
+        let k = input.number()?;
+        let width = input.number()?;
+        let depth = input.number()?;
+        let decay = input.double()?;
+        let draws = input.number()?;
+        let sizes = TopK::sizes(k, width, depth).filter(|_| decay > 0.0 && decay <= 1.0);
+        let (entries, buckets) = sizes.ok_or(INVALID)?;
+        budget.take(entries * size_of::<HeapEntry>() + buckets * size_of::<Bucket>())?;
+        Ok(TopK { draws, ..TopK::new(k, width, depth, decay).ok_or(INVALID)? })
+    }
+
+    pub(crate) fn bucket_bytes(&self) -> usize {
+        size_of_val(&self.buckets[..])
+    }
+
+    pub(crate) fn read_buckets(&self, at: usize, len: usize) -> Vec<u8> {
+        read_cells(&self.buckets, at, len, |bucket| {
+            (u64::from(bucket.count) << 32 | u64::from(bucket.fingerprint)).to_le_bytes()
+        })
+    }
+
+    pub(crate) fn write_buckets(&mut self, at: usize, bytes: &[u8]) -> bool {
+        write_cells(&mut self.buckets, at, bytes, |bytes| {
+            let both = u64::from_le_bytes(bytes);
+            Bucket { fingerprint: both as u32, count: (both >> 32) as u32 }
+        })
+    }
+
+    /// The entries of the heap, in its order.
+    pub fn stored_items(&self) -> impl Iterator<Item = StoredItem<&[u8]>> {
+        self.heap.iter().map(|entry| StoredItem {
+            fingerprint: entry.fingerprint,
+            count: entry.count,
+            item: entry.item.as_deref().unwrap_or_default(),
+        })
+    }
+
+    /// Replaces the entries from index `first` on. Returns `false` without a change if there are
+    /// too many.
+    pub fn set_stored_items(&mut self, first: usize, items: Vec<StoredItem<Vec<u8>>>) -> bool {
+        let entries = self.heap.get_mut(first..).and_then(|rest| rest.get_mut(..items.len()));
+        let Some(entries) = entries else { return false };
+        for (entry, StoredItem { fingerprint, count, item }) in entries.iter_mut().zip(items) {
+            self.item_bytes = self.item_bytes + item.len() - entry.item_len();
+            *entry = HeapEntry::load(fingerprint, count, item);
+        }
+        true
+    }
+}
+
 // --- RDB serialization
 
 /// Size of Redis's heap record: fingerprint, length, pointer, count and padding. Readers ignore the
@@ -334,9 +415,7 @@ impl TopK {
             }
             let fingerprint = word(record, 0);
             let count = word(record, 16);
-            // The empty string is a valid item, recognized by its nonzero fingerprint.
-            let is_item = fingerprint != 0 || !item.is_empty();
-            heap.push(HeapEntry { fingerprint, count, item: is_item.then(|| item.into()) });
+            heap.push(HeapEntry::load(fingerprint, count, item));
         }
         let width = width as usize;
         let depth = depth as usize;

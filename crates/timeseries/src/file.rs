@@ -214,6 +214,21 @@ fn read_aggregation<R: ReadParts>(
     Ok(aggregation)
 }
 
+impl Chunk {
+    /// Serializes the chunk as [`Series::save`] does.
+    pub fn save(&self, out: &mut impl WriteParts) {
+        save_chunk(self, out);
+    }
+
+    /// Deserializes a chunk of a series with this encoding.
+    ///
+    /// # Errors
+    /// If the chunk is invalid.
+    pub fn read<R: ReadParts>(encoding: Encoding, input: &mut R) -> Result<Chunk, R::Error> {
+        read_chunk(encoding, input)
+    }
+}
+
 fn save_chunk(chunk: &Chunk, out: &mut impl WriteParts) {
     match chunk.to_stored() {
         StoredChunk::Plain { first_time, count, size_bytes, data } => {

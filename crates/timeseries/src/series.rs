@@ -578,6 +578,41 @@ impl Series {
         Ok(series)
     }
 
+    /// A copy with the settings, labels and rules, to be filled by [`Series::append_chunks`].
+    #[must_use]
+    pub fn without_samples(&self) -> Series {
+        let empty = Series::new(self.settings, self.labels.to_vec());
+        Series { source: self.source.clone(), rules: self.rules.clone(), ..empty }
+    }
+
+    /// Appends chunks that have the encoding of the series, and sets the newest sample.
+    ///
+    /// # Errors
+    /// If they are out of order. The series is left unchanged.
+    pub fn append_chunks(
+        &mut self,
+        mut chunks: Vec<Chunk>,
+        newest: Sample,
+    ) -> Result<(), InvalidSeries> {
+        chunks.retain(|chunk| chunk.len() > 0);
+        let mut last = self.last_chunk.last().or_else(|| self.older_chunks.back()?.last());
+        for chunk in &chunks {
+            if last.is_some_and(|last| last.time >= chunk.first_time()) {
+                return Err(InvalidSeries);
+            }
+            last = chunk.last();
+        }
+        for chunk in chunks {
+            self.len += chunk.len() as u64;
+            self.newest = newest;
+            let previous = std::mem::replace(&mut self.last_chunk, chunk);
+            if previous.len() > 0 {
+                self.insert_older(self.older_chunks.len(), previous);
+            }
+        }
+        Ok(())
+    }
+
     /// Validates and loads a serialized chunk.
     ///
     /// # Errors

@@ -18,6 +18,7 @@ use slotward_types::{InvalidParts, ReadParts, WriteParts};
 use super::{Bloom, ItemHash, LAYERS_MAX, Layer, option};
 use crate::BYTES_MAX;
 use crate::bits::Bits;
+use crate::pieces::Budget;
 
 const BITMAP_VERSION: u8 = 1;
 const BITMAP_HEADER_BYTES: usize = 45;
@@ -129,7 +130,12 @@ impl Bloom {
         self.valkey.is_some()
     }
 
-    pub(super) fn save_for_valkey(&self, rules: &ValkeyRules, out: &mut impl WriteParts) {
+    pub(super) fn save_for_valkey(
+        &self,
+        rules: &ValkeyRules,
+        out: &mut impl WriteParts,
+        is_blank: bool,
+    ) {
         out.number(self.layers.len() as u64);
         out.number(self.growth.into());
         out.double(self.layers[0].error);
@@ -139,6 +145,12 @@ impl Bloom {
             out.number(layer.capacity);
             if index + 1 == self.layers.len() {
                 out.number(layer.items);
+            }
+            if is_blank {
+                out.number(layer.hashes.into());
+                out.string(&rules.seed);
+                layer.data.save(out, true);
+                continue;
             }
             out.string_in_pieces(BITMAP_HEADER_BYTES + layer.data.len(), &|visit| {
                 visit(&[BITMAP_VERSION]);
@@ -155,6 +167,13 @@ impl Bloom {
     /// # Errors
     /// If the payload is not such a filter.
     pub fn load_from_valkey<R: ReadParts>(input: &mut R) -> Result<Bloom, R::Error> {
+        Bloom::load_from_valkey_as(input, None)
+    }
+
+    pub(crate) fn load_from_valkey_as<R: ReadParts>(
+        input: &mut R,
+        mut blank: Option<&mut Budget>,
+    ) -> Result<Bloom, R::Error> {
         let count = input.number()?;
         let growth = u32::try_from(input.number()?).map_err(|_| INVALID)?;
         let first_error = input.double()?;
@@ -169,8 +188,15 @@ impl Bloom {
         for index in 0..count as usize {
             let capacity = input.number()?;
             let items = if index + 1 == count as usize { input.number()? } else { capacity };
-            let bitmap = input.string()?;
-            let (hashes, seed, bits) = parse_bitmap(&bitmap).ok_or(INVALID)?;
+            let (hashes, seed, bits) = if let Some(budget) = blank.as_deref_mut() {
+                let hashes = u32::try_from(input.number()?).map_err(|_| INVALID)?;
+                let seed = input.string()?.try_into().map_err(|_| INVALID)?;
+                (hashes, seed, Bits::load(input, Some(budget))?)
+            } else {
+                let bitmap = input.string()?;
+                let (hashes, seed, bits) = parse_bitmap(&bitmap).ok_or(INVALID)?;
+                (hashes, seed, Bits::from_bytes(bits))
+            };
             total_bytes += bits.len();
             if total_bytes > BYTES_MAX {
                 return Err(crate::TOO_LARGE.into());
@@ -183,10 +209,7 @@ impl Bloom {
                 return Err(INVALID.into());
             }
             rules.seed = seed;
-            layers.push(Layer {
-                items,
-                ..layer_with(capacity, error, hashes, Bits::from_bytes(bits))
-            });
+            layers.push(Layer { items, ..layer_with(capacity, error, hashes, bits) });
         }
         let bloom = Bloom::with_rules(layers, growth, rules);
         if bloom.is_valid() { Ok(bloom) } else { Err(INVALID.into()) }

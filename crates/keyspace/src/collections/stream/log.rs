@@ -490,6 +490,34 @@ impl StreamLog {
         Ok(())
     }
 
+    /// Appends the blocks of a log that was built by [`StreamLog::push_block`].
+    ///
+    /// # Errors
+    /// If they do not follow the last ID. The log is left unchanged.
+    pub fn append_log(&mut self, other: StreamLog) -> Result<(), InvalidPack> {
+        let Some((&first, _)) = other.blocks.first_key_value() else { return Ok(()) };
+        let last_block = self.blocks.last_key_value();
+        // A loaded last ID may be below the deleted entries of the last block.
+        let block_end = last_block.map(|(first, pack)| block::last_id(*first, pack));
+        let is_new = last_block.is_none() && self.last_id == StreamId::MIN;
+        if !is_new && first <= self.last_id.max(block_end.unwrap_or_default()) {
+            return Err(InvalidPack);
+        }
+        if self.length == 0 {
+            self.first_id = other.first_id;
+        }
+        self.last_id = other.last_id;
+        self.length += other.length;
+        // A reported length must stay loadable.
+        self.length_excess = 0;
+        self.entries_added = self.entries_added.saturating_add(other.length).min(i64::MAX as u64);
+        self.block_bytes += other.block_bytes;
+        // `BTreeMap::append` would rebuild the whole tree.
+        self.blocks.extend(other.blocks);
+        self.tail = None;
+        Ok(())
+    }
+
     /// Estimated heap usage in bytes.
     pub(super) fn heap_bytes(&self) -> usize {
         self.block_bytes + self.blocks.len() * INDEX_BYTES

@@ -30,7 +30,7 @@ impl VectorSet {
         }
     }
 
-    fn links_mut(&mut self, node: u32, layer: usize) -> &mut [u32] {
+    pub(super) fn links_mut(&mut self, node: u32, layer: usize) -> &mut [u32] {
         let lists_from = self.row_layers();
         match &mut self.base_links {
             Some(base) if layer == 0 => {

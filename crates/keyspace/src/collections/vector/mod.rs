@@ -8,6 +8,7 @@
 //! gives the same set and graph on every machine, even across a save and reload.
 
 mod distance;
+mod extend;
 mod graph;
 mod load;
 mod projection;
