@@ -35,7 +35,9 @@ pub(super) async fn send(
         node.with_positions(|positions, end| (positions.lineages(&owned), end, prelude))
     };
     let scanned = if node.is_cluster() { slots.slots().collect() } else { Slot::all().collect() };
-    let started = copy::begin(node, scanned, Arc::default(), capture).await;
+    // A follower is upgraded before its primary.
+    let accepts_pieces = true;
+    let started = copy::begin(node, scanned, Arc::default(), accepts_pieces, capture).await;
     let (mut parts, (lineages, end, prelude)) =
         started.map(|(copy, captured)| (copy.parts, captured))?;
     // Rule 1 holds for copies too: the snapshot may contain writes that no replica has yet.

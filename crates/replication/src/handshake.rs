@@ -8,7 +8,7 @@ use slotward_types::{Epoch, Incarnation, NodeId, ReplId, ReplOffset};
 
 use crate::history::Resume;
 use crate::payload::Framing;
-use crate::peer::{CAPA_COPY, CAPA_RETURNING, CAPA_SLOTWARD, CAPA_UNENCRYPTED};
+use crate::peer::{CAPA_COPY, CAPA_PIECES, CAPA_RETURNING, CAPA_SLOTWARD, CAPA_UNENCRYPTED};
 
 /// The identity of a managed shard's member on the replication link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -159,6 +159,7 @@ impl Handshake {
         }
         let mut capabilities: Vec<&[u8]> =
             vec![b"REPLCONF", b"capa", b"eof", b"capa", b"psync2", b"capa", CAPA_SLOTWARD];
+        capabilities.extend([b"capa".as_slice(), CAPA_PIECES]);
         if params.is_copy_only {
             capabilities.extend([b"capa".as_slice(), CAPA_COPY]);
         }

@@ -23,6 +23,8 @@ pub struct Peer {
     pub supports_valkey_rdb: bool,
     /// A Slotward replica, which announces a Valkey version only for the sake of Valkey masters.
     pub is_slotward: bool,
+    /// Knows `RESTORE-PIECE`.
+    pub supports_pieces: bool,
     /// A copy-only replica, never waited for.
     pub is_copy_only: bool,
     /// Announced that it does not encrypt its files.
@@ -73,6 +75,8 @@ fn major_version(text: &str) -> u32 {
 pub(crate) const CAPA_COPY: &[u8] = b"slotward-copy";
 /// The capability that tells a Slotward replica from the Valkey version that it announces.
 pub(crate) const CAPA_SLOTWARD: &[u8] = b"slotward";
+/// The capability of a replica that knows `RESTORE-PIECE`.
+pub(crate) const CAPA_PIECES: &[u8] = b"slotward-pieces";
 /// The capability that marks a node that does not encrypt its files.
 pub(crate) const CAPA_UNENCRYPTED: &[u8] = b"slotward-unencrypted";
 /// The capability that marks a replica with keys from an earlier link to the same address.
@@ -128,6 +132,7 @@ impl Peer {
                 "capa" if value.as_bytes() == CAPA_SLOTWARD => self.is_slotward = true,
                 "capa" if value.as_bytes() == CAPA_UNENCRYPTED => self.is_unencrypted = true,
                 "capa" if value.as_bytes() == CAPA_RETURNING => self.is_returning = true,
+                "capa" if value.as_bytes() == CAPA_PIECES => self.supports_pieces = true,
                 // Ignore unknown capabilities.
                 "capa" => {}
                 "version" => self.supports_valkey_rdb = major_version(&value) >= VALKEY_MAJOR,

@@ -26,6 +26,8 @@ pub fn info(node: &Node, out: &mut String) {
     for (index, copy) in replication.copies.reports().iter().enumerate() {
         line(out, &format!("slotward_copy{index}"), copy_fields(copy));
     }
+    let accepts_pieces = replication.replicas.all().iter().all(|it| it.peer.supports_pieces);
+    line(out, slotward_rdb::ACCEPTS_PIECES_FIELD, u8::from(accepts_pieces));
     let status = replication.log.status();
     let second = status.history.previous();
     line(out, "master_failover_state", replication.handover.state_name());

@@ -30,6 +30,8 @@ pub(super) struct TargetConnection<'j> {
     node: &'j Node,
     job: &'j Job,
     stream: Stream,
+    /// Whether the target and its replicas know `RESTORE-PIECE`.
+    pub(super) accepts_pieces: bool,
     /// What has arrived behind the reply to `TAKESLOTS`.
     unread: Vec<u8>,
     }
@@ -53,6 +55,10 @@ impl<'j> TargetConnection<'j> {
                 );
             }
         }
+        let accepts_pieces = target
+            .request_text(&["INFO", "replication"])
+            .await
+            .is_ok_and(|info| field(&info, slotward_rdb::ACCEPTS_PIECES_FIELD) == Some("1"));
         let argv = [
             "SLOTWARD".to_owned(),
             "TAKESLOTS".to_owned(),
@@ -64,7 +70,7 @@ impl<'j> TargetConnection<'j> {
         ];
         target.request_text(&argv).await?;
         let (stream, unread) = target.into_parts();
-        Ok(TargetConnection { node, job, stream, unread })
+        Ok(TargetConnection { node, job, stream, accepts_pieces, unread })
     }
 
     pub(super) async fn send(&self, argv: &[&[u8]]) -> anyhow::Result<()> {

@@ -2,6 +2,7 @@
 //! that point.
 
 use std::collections::VecDeque;
+use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -15,7 +16,7 @@ use slotward_node_base::platform::threads::{Yielder, allow_preemption};
 use slotward_node_base::services::move_reports::Progress;
 use slotward_node_base::services::pressure::{PendingEntry, Pressure};
 use slotward_node_base::services::snapshot_size::SnapshotSize;
-use slotward_rdb::dump;
+use slotward_rdb::{PIECE_BYTES, dump, needs_pieces, split};
 use slotward_replication::FrameReader;
 use slotward_resp::{encode_command, format_double};
 use slotward_types::{Slot, UnixMillis, slot_of};
@@ -47,15 +48,17 @@ pub struct SlotCopy {
 }
 
 /// Begins a copy of these slots (ascending). Calls `capture` at the same point in time.
+/// `accepts_pieces` is whether the receiver and its replicas know `RESTORE-PIECE`.
 pub async fn begin<T>(
     node: &Arc<Node>,
     slots: Arc<[Slot]>,
     progress: Arc<Progress>,
+    accepts_pieces: bool,
     capture: impl FnOnce() -> T,
 ) -> io::Result<(SlotCopy, T)> {
     let sink = Arc::new(Sink {
         slots: slots.clone(),
-        out: Mutex::default(),
+        out: Mutex::new(Commands::new(accepts_pieces)),
         full_parts: Mutex::default(),
         large_entries: Mutex::default(),
         progress,
@@ -189,7 +192,7 @@ impl Sink {
                 read.on_piece(piece.len());
                 send_part(piece) && self.next_part().is_none_or(&mut *send_part)
             };
-            let mut rest = Commands::default();
+            let mut rest = Commands::new(self.out.lock().accepts_pieces);
             if !rest.append_large(entry, &mut send_piece) {
                 return false;
             }
@@ -225,9 +228,16 @@ pub(super) struct Commands {
     bytes: Vec<u8>,
     /// The selected database, if known.
     db: Option<DbIndex>,
+    /// Whether the receiver knows `RESTORE-PIECE`. If not, only the types that ordinary commands
+    /// can extend are split.
+    accepts_pieces: bool,
 }
 
 impl Commands {
+    fn new(accepts_pieces: bool) -> Commands {
+        Commands { accepts_pieces, ..Commands::default() }
+    }
+
     /// Takes the buffered bytes. Later commands start with a new `SELECT`.
     pub(super) fn take(&mut self) -> Vec<u8> {
         self.db = None;
@@ -268,6 +278,13 @@ impl Commands {
         match &entry.value {
             ValueRef::String(text) => {
                 text.with_bytes(|text| self.command(&[b"SET", entry.key, text]));
+            }
+            // A sparse filter, or a value from the tier, can be large too.
+            value if self.accepts_pieces && needs_pieces(value, PART_BYTES) => {
+                let Ok(()) = split::<Infallible>(entry.key, value, PIECE_BYTES, &mut |args| {
+                    self.command(args);
+                    Ok(())
+                });
             }
             value => self.value(entry.key, value),
         }
@@ -333,6 +350,9 @@ impl<H: FnMut(Vec<u8>) -> bool> LargeValueWriter<'_, H> {
             ValueRef::List(list) => {
                 let mut batch = Elements::default();
                 for item in list.iter() {
+                    if !self.is_open {
+                        return;
+                    }
                     batch.push(item.to_vec());
                     if batch.is_full() {
                         self.write_batch(b"RPUSH", &mut batch);
@@ -345,6 +365,13 @@ impl<H: FnMut(Vec<u8>) -> bool> LargeValueWriter<'_, H> {
                     self.write_command(&[b"APPEND", key, piece]);
                 }
             }),
+            value if self.commands.accepts_pieces => {
+                let written = split(key, value, PIECE_BYTES, &mut |args| {
+                    self.write_command(args);
+                    if self.is_open { Ok(()) } else { Err(()) }
+                });
+                self.is_open = written.is_ok();
+            }
             value => {
                 self.commands.select(self.db);
                 self.commands.value(key, value);

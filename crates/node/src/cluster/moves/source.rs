@@ -136,7 +136,7 @@ async fn send_slots(
     };
     let slots: Arc<[Slot]> = job.slots.slots().collect();
     let (SlotCopy { parts, changes: frames }, (lineages, mut attachments)) =
-        copy::begin(node, slots, progress.clone(), capture).await?;
+        copy::begin(node, slots, progress.clone(), link.accepts_pieces, capture).await?;
     let positions = Record::Set(lineages).for_move(&job.slots);
     let at = frames.position();
     let changes = SlotChanges { node: node.clone(), slots: job.slots.clone(), frames };
