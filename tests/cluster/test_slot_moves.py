@@ -8,9 +8,11 @@ import pytest
 import redis
 
 from support import harness
+from support.command_table import DEBUG, Client
 from support.harness import eventually
 from support.resp import Connection, Status, encode
 from support.shards import replica_of
+from support.values import LATER, SLOT, fill_megabytes
 from cluster.test_reshard import Writers, other_master
 
 
@@ -115,6 +117,24 @@ def test_a_large_value_moves_in_pieces(start):
     assert client.hgetall("{a}hash") == {name: str(score) for name, score in members.items()}
     assert client.lrange("{a}list", 0, -1) == list(members)
     assert client.get("{a}string") == "x" * 3_000_000 and client.pttl("{a}string") > 0 and client.ttl("{a}list") > 0
+
+
+def test_every_type_moves_in_pieces_to_the_target_and_its_replica(start):
+    cluster = start(*DEBUG, masters=2, sentinels=1)
+    source = cluster.master_of("{b}")
+    target = other_master(cluster, source)
+    keys = fill_megabytes(Client(source))
+    digests = source.call("DEBUG", "DIGEST-VALUE", *keys)
+    replica = replica_of(cluster, target)
+    assert target.info("replication")["slotward_accepts_pieces"] == 1
+    move(source, target, SLOT, SLOT)
+    has_ended(source)
+    eventually(lambda: cluster.master_of("{b}") is target, "everybody to know")
+    assert target.call("DEBUG", "DIGEST-VALUE", *keys) == digests
+    assert {target.call("PEXPIRETIME", key) for key in keys} == {LATER}
+    eventually(lambda: replica.call("DEBUG", "DIGEST") == target.call("DEBUG", "DIGEST"), "the replica to catch up")
+    # Each of the ten types without ordinary commands has over 1 MiB.
+    assert replica.info("commandstats")["cmdstat_restore-piece"]["calls"] > 100
 
 
 def test_writes_continue_while_a_large_value_waits_for_the_target(start):

@@ -72,6 +72,36 @@ def fill(client):
     return reads
 
 
+def fill_megabytes(client):
+    """Stores a value with a TTL and a payload above 1 MiB for each type that is copied in pieces. Returns the keys."""
+    draw = random.Random(1)
+    commands = [
+        ["SETRANGE", "string", 1_200_000, "x"], ["JSON.SET", "json", "$", '{"a":{"b":[]}}'],
+        ["BF.RESERVE", "bloom", 0.01, 1_000_000], ["CF.RESERVE", "cuckoo", 2_000_000],
+        ["CMS.INITBYDIM", "cms", 100_000, 3], ["TOPK.RESERVE", "topk", 50, 50_000, 3, 0.9],
+        ["TS.CREATE", "series", "UNCOMPRESSED", "CHUNK_SIZE", 48, "LABELS", "a", "b"],
+    ]
+    for n in range(150):
+        text = draw.randbytes(4000).hex()
+        commands += [
+            ["RPUSH", "list", text], ["HSET", "hash", n, text], ["SADD", "set", text], ["ZADD", "zset", n / 7, text],
+            ["ARSET", "array", n * 1000, text], ["JSON.ARRAPPEND", "json", "$.a.b", f'"{text}"'],
+            ["XADD", "stream", f"{n + 1}-1", "f", text], ["FT.SUGADD", "words", f"w{n}", n, "PAYLOAD", text],
+            ["VADD", "vectors", "VALUES", 2, draw.random(), draw.random(), n, "SETATTR", f'{{"a":"{text}"}}'],
+            ["BF.ADD", "bloom", n], ["CF.ADD", "cuckoo", n], ["CMS.INCRBY", "cms", n, n], ["TOPK.ADD", "topk", n],
+            ["TS.MADD", *(word for at in range(400) for word in (TAG + b"series", n * 400 + at + 1, at))],
+        ]
+    keys = sorted({TAG + words[1].encode() for words in commands if isinstance(words[1], str)})
+    for name, key, *rest in commands:
+        client.check(name, TAG + key.encode() if isinstance(key, str) else key, *rest)
+    client.check("HPEXPIREAT", TAG + b"hash", LATER, "FIELDS", 1, 7)
+    client.check("XGROUP", "CREATE", TAG + b"stream", "g", 0)
+    client.check("XREADGROUP", "GROUP", "g", "c", "COUNT", 20, "STREAMS", TAG + b"stream", ">")
+    for key in keys:
+        client.check("PEXPIREAT", key, LATER)
+    return keys
+
+
 def masked(reply, fields):
     if not isinstance(reply, list):
         return reply

@@ -12,7 +12,7 @@ from support import harness
 from support.command_table import DEBUG, Client, split
 from support.following import Following, utc
 from support.harness import HOST, eventually
-from support.values import SLOT, VOLATILE_FIELDS, answers, fill
+from support.values import SLOT, VOLATILE_FIELDS, answers, fill, fill_megabytes
 from tools.test_backup import Journal, keys_of, slotward
 
 LIBRARY = "#!lua name=kept\nredis.register_function('f', function() return 1 end)"
@@ -218,7 +218,10 @@ def test_following_outlasts_a_new_password_and_a_restart(start_node, tmp_path):
 
 @pytest.mark.parametrize("setup, options, error", [
     ("SETRANGE big 30000000 x", ["--maxmemory", "20mb"], "MB of maxmemory"),
-    ("SETRANGE big 2000000 x", ["--proto-max-bulk-len", "1mb"], "raise proto-max-bulk-len"),
+    ("EVAL 'redis.call(\"RPUSH\", \"big\", (\"x\"):rep(2000000))' 0", ["--proto-max-bulk-len", "1mb"],
+     "raise proto-max-bulk-len"),
+    ("SETRANGE big 2000000 x", split("--proto-max-bulk-len 1mb --user default on nopass ~* +@all -restore-piece"),
+     "raise proto-max-bulk-len"),
     ("MOVE k 9", ["--databases", "4"], "database 9"),
     ("PING", split("--user default on nopass ~* +@all -restore"), "NOPERM"),
     ("PING", split("--user default on nopass ~mine +@all"), "the key k"),
@@ -233,6 +236,16 @@ def test_a_target_that_cannot_take_it_stays_as_it_is(start_node, start_redis, tm
     slotward("backup", tmp_path, "--cluster", source.address)
     text = slotward("restore", tmp_path, "--cluster", target.address, "--replace", fails=True)
     assert error in text and "nothing was changed" in text and target.call("KEYS", "*") == ["mine"], text
+
+
+def test_values_of_every_type_exceed_the_targets_request_limit(start_node, tmp_path):
+    source = start_node(*DEBUG)
+    target = start_node(*DEBUG, "--proto-max-bulk-len", "1mb", "--client-query-buffer-limit", "1mb")
+    keys = fill_megabytes(Client(source))
+    slotward("backup", tmp_path, "--cluster", source.address)
+    slotward("restore", tmp_path, "--cluster", target.address, *documented_user([target], "restore"))
+    assert target.call("DEBUG", "DIGEST-VALUE", *keys) == source.call("DEBUG", "DIGEST-VALUE", *keys)
+    assert [target.call("PEXPIRETIME", key) for key in keys] == [source.call("PEXPIRETIME", key) for key in keys]
 
 
 def test_field_ttls_reach_valkey(start_node, folder, tmp_path):

@@ -8,7 +8,7 @@ use slotward_admin_client::client::Client;
 use slotward_client::cluster::Request;
 use slotward_commands::{Digest, DigestScope, digest_value, hyperloglog_registers};
 use slotward_keyspace::{EncodingLimits, Str, Value, ValueRef};
-use slotward_rdb::{Dialect, ReadLimits, dump_for};
+use slotward_rdb::{ACCEPTS_PIECES_FIELD, Dialect, PIECE_BYTES, ReadLimits, dump_for, split};
 use slotward_replication::Resume;
 use slotward_resp::ErrorCode;
 use slotward_resp::Value as Reply;
@@ -266,20 +266,60 @@ impl Deployment {
                 )
             }
         };
-        let requests: Vec<_> = keys.iter().zip(values).map(request).collect();
-        for (key, request) in keys.iter().zip(&requests) {
-            self.check_size(request.size()).with_context(|| describe(db, &key.name))?;
-        }
-        for ((key, stored), reply) in
-            keys.iter().zip(values).zip(self.run(db, &requests, total_bytes(keys))?)
-        {
+        let refused = |key: &SizedKey, stored: &Option<Stored>| {
             let type_name =
                 stored.as_ref().map_or("none", |stored| stored.value.as_ref().type_name());
-            checked(reply).with_context(|| {
-                format!("the target cannot take {} of type {type_name}", describe(db, &key.name))
-            })?;
+            format!("the target cannot take {} of type {type_name}", describe(db, &key.name))
+        };
+        let mut requests = Vec::new();
+        let mut whole = Vec::new();
+        for (key, stored) in keys.iter().zip(values) {
+            let request = request((key, stored));
+            let Err(too_large) = self.check_size(request.size()) else {
+                requests.push(request);
+                whole.push((key, stored));
+                continue;
+            };
+            drop(request);
+            match stored {
+                Some(value) if self.accepts_pieces()? => {
+                    self.write_pieces(db, &key.name, value)
+                        .with_context(|| refused(key, stored))?;
+                }
+                _ => return Err(too_large.context(describe(db, &key.name))),
+            }
+        }
+        for ((key, stored), reply) in
+            whole.into_iter().zip(self.run(db, &requests, total_bytes(keys))?)
+        {
+            checked(reply).with_context(|| refused(key, stored))?;
         }
         Ok(())
+    }
+
+    fn accepts_pieces(&mut self) -> anyhow::Result<bool> {
+        for address in self.addresses() {
+            let info = self.with_client(&address, |it| Ok(it.text(&["INFO", "replication"])?))?;
+            if field(&info, ACCEPTS_PIECES_FIELD) != Some("1") {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Writes a value that is too large for one request. Each piece waits for its reply, so that a
+    /// redirect cannot reorder them.
+    fn write_pieces(&mut self, db: u16, name: &[u8], stored: &Stored) -> anyhow::Result<()> {
+        let mut send = |words: &[&[u8]]| {
+            let request = Request::new(name, words);
+            let bytes = request.size();
+            self.check_size(bytes)?;
+            self.run(db, &[request], bytes)?.into_iter().try_for_each(|it| checked(it).map(drop))
+        };
+        split(name, &stored.value.as_ref(), 4 * PIECE_BYTES, &mut send)?;
+        stored
+            .expires_at
+            .map_or(Ok(()), |at| send(&[b"PEXPIREAT", name, at.to_string().as_bytes()]))
     }
 
     /// A server closes the connection at an oversized request, which would look like a transient fault.

@@ -1,11 +1,17 @@
 //! Serializes a key as the commands that recreate it.
 
+use std::convert::Infallible;
+
 use slotward_keyspace::{Expiring, Value};
+use slotward_rdb::{PIECE_BYTES, split};
 use slotward_resp::encode_command;
 use slotward_types::UnixMillis;
 
 /// Maximum elements per command, so that replaying one does not stall other clients.
 const ELEMENTS_MAX: usize = 64;
+/// The longest argument that a node with default settings reads from an AOF. Only a larger value is
+/// written in pieces, which Redis cannot read.
+const PAYLOAD_BYTES_MAX: usize = 1 << 30;
 
 /// Appends commands that recreate the key. Types that commands cannot fully recreate use `RESTORE`.
 pub fn write_entry(out: &mut Vec<u8>, key: &[u8], value: &Value, expires_at: Option<UnixMillis>) {
@@ -53,14 +59,25 @@ pub fn write_entry(out: &mut Vec<u8>, key: &[u8], value: &Value, expires_at: Opt
         | Value::Series(_)
         | Value::Suggestions(_)
         | Value::Module(_) => {
-            let payload = slotward_rdb::dump(&value.as_ref(), true);
-            encode_command(elements.out, [&b"RESTORE"[..], key, b"0", &payload]);
+            write_restore(elements.out, key, value, PAYLOAD_BYTES_MAX);
         }
     }
     elements.flush();
     if let Some(at) = expires_at {
         encode_command(out, [&b"PEXPIREAT"[..], key, at.0.to_string().as_bytes()]);
     }
+}
+
+fn write_restore(out: &mut Vec<u8>, key: &[u8], value: &Value, payload_bytes_max: usize) {
+    let payload = slotward_rdb::dump(&value.as_ref(), true);
+    if payload.len() <= payload_bytes_max {
+        return encode_command(out, [&b"RESTORE"[..], key, b"0", &payload]);
+    }
+    drop(payload);
+    let Ok(()) = split::<Infallible>(key, &value.as_ref(), PIECE_BYTES, &mut |words| {
+        encode_command(out, words.iter().copied());
+        Ok(())
+    });
 }
 
 /// Formats a float so that it round-trips.
@@ -116,6 +133,18 @@ mod tests {
         args.map(|word| if word.starts_with('*') { "|" } else { word })
             .collect::<Vec<_>>()
             .join(" ")
+    }
+
+    #[test]
+    fn only_a_value_above_the_payload_limit_is_written_in_pieces() {
+        let mut array = slotward_keyspace::Array::new();
+        (0..20_000).for_each(|index| _ = array.set(index, format!("element {index}").as_bytes()));
+        let value = Value::Array(array);
+        for (limit, has_pieces) in [(PAYLOAD_BYTES_MAX, false), (100_000, true)] {
+            let mut out = Vec::new();
+            write_restore(&mut out, b"k", &value, limit);
+            assert_eq!(String::from_utf8_lossy(&out).contains("RESTORE-PIECE"), has_pieces);
+        }
     }
 
     #[test]

@@ -9,11 +9,14 @@ use slotward_admin_client::client::{Client, ClientError, has_code};
 use slotward_admin_client::output::{report, warn};
 use slotward_admin_client::{on_disk, stop};
 use slotward_encryption::Policy;
-use slotward_rdb::{Dialect, Entry, dump_for};
+use slotward_rdb::{
+    ACCEPTS_PIECES_FIELD, Dialect, Entry, PIECE_BYTES, dump_for, needs_pieces, split,
+};
 use slotward_resp::info::field;
 use slotward_resp::{ErrorCode, KnownError, encode_command};
 use slotward_types::{Slot, slot_of};
 
+use super::preflight::probe;
 use super::{Dataset, Definitions, Scratch, TargetOptions};
 use crate::backup::state::{Argv, Kind, strings};
 
@@ -24,6 +27,8 @@ const SEND_BYTES: usize = 256 << 10;
 const REPLY_TIMEOUT: Duration = Duration::from_secs(300);
 /// Sentinels may have to elect a leader first.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(30);
+/// Only an active region has this field in `INFO`.
+const ACTIVE_REGION_FIELD: &str = "region_metadata_bytes";
 
 pub(crate) struct Cluster<'a> {
     pub(super) access: &'a Access,
@@ -39,6 +44,8 @@ pub(super) struct Master {
     pub(super) dialect: Dialect,
     /// `INFO` before the restore.
     pub(super) info: String,
+    /// Whether it takes a value in pieces, or `None` until the user's permissions have been tried.
+    accepts_pieces: Option<bool>,
     /// The connection's selected database.
     db: u16,
     outgoing: Vec<u8>,
@@ -373,7 +380,7 @@ fn set_indexes(
 
 impl Master {
     pub(super) fn is_active_region(&self) -> bool {
-        field(&self.info, "region_metadata_bytes").is_some()
+        field(&self.info, ACTIVE_REGION_FIELD).is_some()
     }
 
     /// Fails if the master has keys that cannot be flushed.
@@ -392,6 +399,9 @@ impl Master {
         let is_valkey =
             field(&info, "valkey_version").is_some() && field(&info, "slotward_version").is_none();
         let dialect = if is_valkey { Dialect::Valkey } else { Dialect::Redis };
+        // An active region records a value for the others only when it is written whole.
+        let knows_pieces = field(&info, ACCEPTS_PIECES_FIELD) == Some("1")
+            && field(&info, ACTIVE_REGION_FIELD).is_none();
         let address = address.to_owned();
         let outgoing = Vec::new();
         let in_flight = VecDeque::new();
@@ -400,6 +410,7 @@ impl Master {
             address,
             dialect,
             info,
+            accepts_pieces: if knows_pieces { None } else { Some(false) },
             db: 0,
             outgoing,
             in_flight,
@@ -446,11 +457,39 @@ impl Master {
         field(&self.info, name).and_then(|text| text.parse().ok()).unwrap_or(0)
     }
 
+    /// Whether this key is sent in pieces, rather than by one `RESTORE`.
+    pub(super) fn gets_pieces(&mut self, entry: &Entry) -> anyhow::Result<bool> {
+        if !needs_pieces(&entry.value.as_ref(), PIECE_BYTES) {
+            return Ok(false);
+        }
+        if self.accepts_pieces.is_none() {
+            self.flush(0)?;
+            let tried = ["RESTORE-PIECE", "PEXPIREAT"].into_iter().try_for_each(|name| {
+                probe(&mut self.client, &[name.as_bytes(), &entry.key, b"invalid"])
+            });
+            self.accepts_pieces = match tried {
+                Err(error) if error.has_code(ErrorCode::NoPerm) => Some(false),
+                tried => Some(tried.map(|()| true)?),
+            };
+        }
+        Ok(self.accepts_pieces == Some(true))
+    }
+
     fn restore_key(&mut self, db: u16, entry: &Entry) -> anyhow::Result<()> {
         if std::mem::replace(&mut self.db, db) != db {
             self.enqueue(&[b"SELECT", db.to_string().as_bytes()])?;
         }
         let expiry = entry.expires_at.map_or(0, |at| at.0).to_string();
+        if self.gets_pieces(entry)? {
+            split(&entry.key, &entry.value.as_ref(), PIECE_BYTES, &mut |words| {
+                stop::check()?;
+                self.enqueue(words)
+            })?;
+            return match entry.expires_at {
+                Some(_) => self.enqueue(&[b"PEXPIREAT", &entry.key, expiry.as_bytes()]),
+                None => Ok(()),
+            };
+        }
         let value = dump_for(self.dialect, &entry.value.as_ref());
         self.enqueue(&[b"RESTORE", &entry.key, expiry.as_bytes(), &value, b"REPLACE", b"ABSTTL"])
     }

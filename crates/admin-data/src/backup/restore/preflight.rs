@@ -2,11 +2,12 @@
 //! permissions.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
 
 use anyhow::{Context, bail, ensure};
 use slotward_admin_client::client::{Client, ClientError};
 use slotward_keyspace::ValueRef;
-use slotward_rdb::{Entry, dump_for};
+use slotward_rdb::{Entry, PIECE_BYTES, dump_for, split};
 use slotward_resp::info::field;
 use slotward_resp::{ErrorCode, KnownError};
 use slotward_topology::cluster_nodes;
@@ -53,13 +54,15 @@ struct MasterStats {
 }
 
 impl MasterStats {
-    fn add(&mut self, db: u16, entry: &Entry, payload: Vec<u8>) {
+    /// `payload` is `None` for a key that is sent in pieces. Its target knows the type.
+    fn add(&mut self, db: u16, entry: &Entry, payload: Option<Vec<u8>>) {
         let value = entry.value.as_ref();
         self.keys += 1;
         self.bytes += (entry.key.len() + value.content_bytes()) as u64;
         self.databases.insert(db);
-        if payload.len() > self.largest.0 {
-            self.largest = (payload.len(), entry.key.clone());
+        let largest = payload.as_ref().map_or_else(|| largest_piece(entry), Vec::len);
+        if largest > self.largest.0 {
+            self.largest = (largest, entry.key.clone());
         }
         if let ValueRef::Series(series) = value {
             let mut aggregators = series.rules().iter().map(|rule| rule.aggregation.aggregator());
@@ -72,11 +75,23 @@ impl MasterStats {
                 .filter(|rule| slot_of(&rule.dest) != slot_of(&entry.key))
                 .count();
         }
+        let Some(payload) = payload else { return };
         let kind = (value.type_name(), payload[0]);
         if self.samples.get(&kind).is_none_or(|(_, known)| payload.len() < known.len()) {
             self.samples.insert(kind, (entry.key.clone(), payload));
         }
     }
+}
+
+/// The size of the key's largest piece, which has at least one whole element.
+fn largest_piece(entry: &Entry) -> usize {
+    let mut largest = 0;
+    let Ok(()) =
+        split::<Infallible>(&entry.key, &entry.value.as_ref(), PIECE_BYTES, &mut |words| {
+            largest = words.iter().map(|word| word.len()).fold(largest, usize::max);
+            Ok(())
+        });
+    largest
 }
 
 /// Returns a line about the memory of each master.
@@ -110,7 +125,9 @@ pub(crate) fn check(
     dataset.scan("verifying", |db, entry| {
         let index = cluster.owner(&entry.key);
         let master = &mut cluster.masters[index];
-        per_master[index].add(db, entry, dump_for(master.dialect, &entry.value.as_ref()));
+        let is_whole = !master.gets_pieces(entry)?;
+        let payload = is_whole.then(|| dump_for(master.dialect, &entry.value.as_ref()));
+        per_master[index].add(db, entry, payload);
         if may_write_any_key { Ok(()) } else { check_key(&mut master.client, &entry.key) }
     })?;
     let mut memory = Vec::new();
@@ -314,7 +331,7 @@ fn check_limits(master: &mut Master, stats: &MasterStats) -> anyhow::Result<()> 
         if value.and_then(|value| parse_size(&value, 0)).is_some_and(|limit| *bytes as u64 > limit)
         {
             bail!(
-                "the key {} has {bytes} bytes: raise {name} on {}",
+                "the key {} needs a request of {bytes} bytes: raise {name} on {}",
                 key.escape_ascii(),
                 master.address
             );
