@@ -369,7 +369,8 @@ impl Mastership {
             has_few_bytes && is_caught_up || is_recent && (is_joining || !has_few_bytes)
         };
         let replicas = &self.replicas;
-        self.joining.retain(|member, _| replicas.get(member).is_some_and(|it| is_eligible(it, true)));
+        self.joining
+            .retain(|member, _| replicas.get(member).is_some_and(|it| is_eligible(it, true)));
         for node in shard.replicas().filter_map(|id| topology.nodes.get(&id)) {
             let member = node.member();
             // A replica that can never be promoted would only add latency.

@@ -18,8 +18,7 @@ use slotward_commands::{CommandLookup, Flags};
 use slotward_failover::{LeaseAck, NodeEvent};
 use slotward_node_base::services::clients::mark;
 use slotward_replication::{
-    LogReader, Replconf, Resume, push_ack_request_frame, push_stamp_frame,
-    push_stream_header,
+    LogReader, Replconf, Resume, push_ack_request_frame, push_stamp_frame, push_stream_header,
 };
 use slotward_resp::{Args, CommandDecoder, Decoded, Limits};
 use slotward_tasks::{Ticker, Timer};

@@ -17,7 +17,9 @@ use tokio::sync::{mpsc, oneshot};
 use crate::node::Node;
 use crate::persistence::snapshot::{PreparedSnapshot, Snapshot};
 use crate::replication::copy::{Outbox, QUEUED_CHUNKS_MAX, spool_file};
-use crate::state::full_syncs::{Chunk, FullSyncs, RdbBody, RdbFile, StartedSnapshot, WaitingReplica};
+use crate::state::full_syncs::{
+    Chunk, FullSyncs, RdbBody, RdbFile, StartedSnapshot, WaitingReplica,
+};
 
 /// Below this key count a full sync is quick, so the default delay is skipped.
 const DELAY_KEYS_MIN: u64 = 1_000_000;

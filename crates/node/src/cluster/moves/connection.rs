@@ -34,7 +34,7 @@ pub(super) struct TargetConnection<'j> {
     pub(super) accepts_pieces: bool,
     /// What has arrived behind the reply to `TAKESLOTS`.
     unread: Vec<u8>,
-    }
+}
 
 impl<'j> TargetConnection<'j> {
     pub(super) async fn open(node: &'j Node, job: &'j Job) -> anyhow::Result<TargetConnection<'j>> {

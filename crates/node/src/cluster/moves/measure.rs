@@ -34,7 +34,8 @@ pub async fn slots(worker: &Worker, slots: &SlotRanges) -> Measured {
                 let (_barrier, guard) = worker.lock(slot).await;
                 let mut locked = Locked::from(guard);
                 let limits = &live.data.limits;
-                let mut view = Db::new(keyspace, &mut locked, db, now, ExpiryPolicy::Ignore, limits);
+                let mut view =
+                    Db::new(keyspace, &mut locked, db, now, ExpiryPolicy::Ignore, limits);
                 if cursor == 0 {
                     total.keys += view.slot_len(slot) as u64;
                 }

@@ -376,7 +376,9 @@ impl MoveDriver {
             MoveRecord::Discard { slots } => self.discard(&slots),
             MoveRecord::Piece { key, piece } => {
                 let commands = std::mem::take(&mut self.commands);
-                if !self.staged.contains_key(&key) || self.node.cluster.moves.is_clearing_for(key.id) {
+                if !self.staged.contains_key(&key)
+                    || self.node.cluster.moves.is_clearing_for(key.id)
+                {
                     self.invalidated.insert(key.id);
                     return Some(MoveEvent::StageFailed(key.id));
                 }

@@ -142,7 +142,8 @@ async fn send_slots(
     let changes = SlotChanges { node: node.clone(), slots: job.slots.clone(), frames };
     let backlog = Backlog::start(node, changes)?;
     let status = backlog.status();
-    let sender = Sender { node, job, link, snapshot_bytes: Cell::new(0), change_bytes: Cell::new(None) };
+    let sender =
+        Sender { node, job, link, snapshot_bytes: Cell::new(0), change_bytes: Cell::new(None) };
     let send = async {
         sender.send_snapshot(parts, &mut attachments, positions, at).await?;
         sender.send_changes(backlog, at, end_rx).await
@@ -190,7 +191,9 @@ impl Sender<'_> {
         for number in 0u32.. {
             let mut part = match part_of_attachments(attachments) {
                 Some(part) => part,
-                None => job.with_progress(node, parts.recv()).await.context("the copy ended early")?,
+                None => {
+                    job.with_progress(node, parts.recv()).await.context("the copy ended early")?
+                }
             };
             let is_last = part == END_OF_PARTS;
             if let Some(record) = positions.take_if(|_| is_last) {
@@ -256,7 +259,8 @@ impl Sender<'_> {
         let map = node.cluster.slot_map.load_full();
         let target = map.topology().nodes.get(&job.to.node);
         let peer = target.map(|it| format!("{}:{}", it.host, it.port_for(false)));
-        let progress = node.replication.copies.register(CopyKind::SlotMove, peer.unwrap_or_default());
+        let progress =
+            node.replication.copies.register(CopyKind::SlotMove, peer.unwrap_or_default());
         loop {
             let snapshot_bytes = self.snapshot_bytes.get();
             let change_bytes = self.change_bytes.get();

@@ -239,7 +239,12 @@ impl Drop for Sink {
 }
 
 impl Sink {
-    fn encode(&self, out: &mut Section, db: DbIndex, entries: &mut dyn Iterator<Item = EntryRef<'_>>) {
+    fn encode(
+        &self,
+        out: &mut Section,
+        db: DbIndex,
+        entries: &mut dyn Iterator<Item = EntryRef<'_>>,
+    ) {
         let mut read_bytes = 0;
         for entry in entries.filter(|entry| self.includes(entry.key)) {
             out.entry(db, &entry);

@@ -32,8 +32,7 @@ impl Session {
             return self.sync_without_keys().await;
         }
         let replica = self.replica.clone();
-        let mut started =
-            pin!(node.replication.full_syncs.join_next(&node, &replica.peer));
+        let mut started = pin!(node.replication.full_syncs.join_next(&node, &replica.peer));
         let started = self.keep_alive_until(started.as_mut()).await?;
         let started = started.map_err(|error| SessionError::Snapshot(error.to_string()))?;
         let StartedSnapshot { reader, body, point, progress } = started;
