@@ -8,6 +8,8 @@ use crate::change::{ChangeLimits, Changes};
 use crate::document::Document;
 use crate::parse::parse;
 use crate::path::Location;
+use crate::value::Value;
+use crate::write::{text_len, write_quoted};
 
 const INVALID: InvalidParts = InvalidParts("members that do not continue a JSON document");
 
@@ -61,6 +63,15 @@ impl Document {
         } else {
             changes.insert(self, location, len, &values);
         }
-        changes.apply(self).map_err(|_| INVALID)
+        // With the usual loose bound, a large document would be measured whole again and again.
+        let scratch = &mut Vec::new();
+        let mut growth = 0;
+        for (new, value) in members.iter().zip(&values) {
+            scratch.clear();
+            write_quoted(new.name.as_deref().unwrap_or_default().as_bytes(), scratch);
+            growth += scratch.len() + ":,".len();
+            growth += text_len(Value::new(value, 0), scratch);
+        }
+        changes.apply_with_growth(self, growth).map_err(|_| INVALID)
     }
 }

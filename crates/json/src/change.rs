@@ -254,7 +254,17 @@ impl Changes {
     }
 
     /// Applies the changes.
-    pub fn apply(mut self, document: &mut Document) -> Result<(), ChangeError> {
+    pub fn apply(self, document: &mut Document) -> Result<(), ChangeError> {
+        let text_growth = text_len_max(self.inserted.len());
+        self.apply_with_growth(document, text_growth)
+    }
+
+    /// Like [`Changes::apply`], if the text grows by `text_growth` bytes at most.
+    pub(crate) fn apply_with_growth(
+        mut self,
+        document: &mut Document,
+        text_growth: usize,
+    ) -> Result<(), ChangeError> {
         self.check()?;
         if self.patches.len() > 1 {
             self.patches = without_covered(std::mem::take(&mut self.patches));
@@ -277,7 +287,7 @@ impl Changes {
         {
             return Err(ChangeError::TooDeep);
         }
-        if document.reserve_text(text_len_max(self.inserted.len()), text_bytes_max) {
+        if document.reserve_text(text_growth, text_bytes_max) {
             document.root.apply(&self.patches, &self.inserted, PACKED_DOCUMENT_MAX);
         } else {
             let mut copy = document.clone();
