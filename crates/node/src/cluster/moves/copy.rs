@@ -279,7 +279,7 @@ impl Commands {
             ValueRef::String(text) => {
                 text.with_bytes(|text| self.command(&[b"SET", entry.key, text]));
             }
-            // A sparse filter, or a value from the tier, can be large too.
+            // A sparse filter takes little memory, but has a large payload.
             value if self.accepts_pieces && needs_pieces(value, PART_BYTES) => {
                 let Ok(()) = split::<Infallible>(entry.key, value, PIECE_BYTES, &mut |args| {
                     self.command(args);
