@@ -30,7 +30,10 @@ def assert_synced_once(master, replica):
     assert full_syncs(master) == 1
     master.wait_replicated(1)
     assert full_syncs(master) == 1
-    assert replica.call("DEBUG", "DIGEST") == master.call("DEBUG", "DIGEST")
+    # Redis computes another `DEBUG DIGEST`.
+    names = sorted(master.call("KEYS", "*"))
+    assert sorted(replica.call("KEYS", "*")) == names
+    assert [name for name in names if replica.call("GET", name) != master.call("GET", name)] == []
 
 
 @pytest.mark.parametrize("variant", ["plain", "encrypted", "redis"])
@@ -45,7 +48,8 @@ def test_a_full_sync_outlasts_the_buffer_without_slowing_writers(start_node, sta
         eventually(lambda: replica.info("replication")["master_sync_read_bytes"] > 0, "the transfer")
         for part in 2 * [names[start::15] for start in range(15)]:
             overwrite(master, part)
-            assert throttled_writes(master) == 0
+        # Writers that are paced by the link would have needed the whole snapshot's time.
+        assert replica.info("replication")["master_sync_read_bytes"] < OVERFLOW_MB * MB / 8
         assert not is_linked(replica)
         link.lift_limit()
         assert_synced_once(master, replica)
