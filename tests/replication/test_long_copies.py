@@ -12,6 +12,7 @@ from support import harness
 from support.encryption import KeyFile
 from support.harness import HOST, eventually
 from support.heavy_writes import MB, OVERFLOW_MB, SMALL_BUFFER, keys, overwrite, renew_ttls, repeating, throttled_writes
+from support.resp import Connection
 from support.slow_link import SlowLink
 
 OPTIONS = ("--save", "", "--enable-debug-command", "yes", "--repl-diskless-sync-delay", 0)
@@ -33,7 +34,8 @@ def assert_synced_once(master, replica):
     # Redis computes another `DEBUG DIGEST`.
     names = sorted(master.call("KEYS", "*"))
     assert sorted(replica.call("KEYS", "*")) == names
-    assert [name for name in names if replica.call("GET", name) != master.call("GET", name)] == []
+    with contextlib.closing(Connection(master.port)) as source, contextlib.closing(Connection(replica.port)) as copy:
+        assert [name for name in names if copy.call("GET", name) != source.call("GET", name)] == []
 
 
 @pytest.mark.parametrize("variant", ["plain", "encrypted", "redis"])

@@ -782,7 +782,7 @@ settings! {
     announce_to: ClientHosts = "announce-to", "" => row(Words).at_start();
     /// This node's rack or zone; replicas are placed in other zones than their master.
     zone: String = "zone", "" => row(Text).alias(&["availability-zone"]).at_start();
-    /// Throughput limit of a slot move, in bytes per second; 0 is unlimited.
+    /// Throughput limit of a slot move's snapshot, in bytes per second; 0 is unlimited.
     slot_migration_bytes_per_second: u64 = "slot-migration-bytes-per-second", "0" => row(Memory(0, MAX));
     /// Whether a master without an AOF saves a snapshot before slots that move to it are committed.
     slot_migration_save: bool = "slot-migration-save", "yes" => row(Bool);

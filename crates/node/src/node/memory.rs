@@ -17,6 +17,8 @@ use crate::node::live::{LiveSettings, spare_memory};
 
 /// Time for the last buffers of a snapshot to drain.
 const SNAPSHOT_DRAIN_MS: u64 = 500;
+/// The most that the queues of one copy hold.
+const COPY_QUEUE_BYTES: u64 = 8 << 20;
 /// Snapshots may hold this fraction of the data's size, and at least this many bytes.
 const SNAPSHOT_SHARE_DIVISOR: u64 = 8;
 const SNAPSHOT_BYTES_MIN: u64 = 64 << 20;
@@ -42,6 +44,8 @@ pub struct MemoryState {
     overhead: AtomicI64,
     /// Monotonic time at which a snapshot was last seen running; 0 once it has drained.
     snapshot_seen_at: AtomicU64,
+    /// What the queues of copies may hold, once their snapshots have ended.
+    copy_queue_bytes_max: AtomicU64,
     /// The snapshots that have left the keyspace, but still write their remaining entries.
     finishing_snapshots: AtomicU64,
 }
@@ -103,7 +107,8 @@ impl Node {
         let storage = self.storage_buffer_bytes();
         let buffers =
             self.replica_lag_bytes() + self.persistence.pressure.bytes() + working + storage;
-        (buffers + self.client_bytes_not_counted(&live)).max(self.snapshot_bytes())
+        let known = buffers + self.client_bytes_not_counted(&live);
+        known.max(self.snapshot_bytes()).max(self.copy_queue_bytes(known))
     }
 
     /// The memory of clients that is within `maxmemory-clients`, and messages on their way to them.
@@ -168,6 +173,18 @@ impl Node {
         } else if self.memory.snapshot_seen_at.load(Ordering::Relaxed) == 0 {
             return 0;
         }
+        self.growth_outside_keyspace()
+    }
+
+    /// The `known` buffers, and the queues of copies that are still being sent.
+    fn copy_queue_bytes(&self, known: u64) -> u64 {
+        match self.memory.copy_queue_bytes_max.load(Ordering::Relaxed) {
+            0 => known,
+            bytes_max => self.growth_outside_keyspace().min(known + bytes_max),
+        }
+    }
+
+    fn growth_outside_keyspace(&self) -> u64 {
         let overhead = self.memory.overhead.load(Ordering::Relaxed);
         memory::allocated()
             .saturating_sub(self.keyspace.memory_used().saturating_add_signed(overhead))
@@ -185,7 +202,12 @@ impl Node {
         if !self.is_snapshot_running()
             && clock::boot_now().0 >= seen_at.load(Ordering::Relaxed) + SNAPSHOT_DRAIN_MS
         {
+            let copies = self.replication.copies.reports().len() as u64;
+            self.memory.copy_queue_bytes_max.store(copies * COPY_QUEUE_BYTES, Ordering::Relaxed);
             seen_at.store(0, Ordering::Relaxed);
+            if copies > 0 {
+                return;
+            }
             let overhead = self.measure_memory() as i64 - self.keyspace.memory_used() as i64;
             self.memory.overhead.store(overhead, Ordering::Relaxed);
         }

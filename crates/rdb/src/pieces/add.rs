@@ -219,7 +219,8 @@ impl Piece<'_> {
         series.append_chunks(chunks, newest).map_err(|_| MISFIT)
     }
 
-    fn add_sketch_data(self, sketch: &mut Sketch) -> Result<(), RdbError> {
+    fn add_sketch_data(mut self, sketch: &mut Sketch) -> Result<(), RdbError> {
+        check(read_size(&mut self.input)? == sketch.data_bytes(), MISFIT)?;
         let (at, bytes) = self.single(|input| Ok((read_size(input)?, input.string()?)))?;
         check(sketch.write_data(at, &bytes), MISFIT)
     }

@@ -52,7 +52,7 @@ mod tag {
     pub(super) const SERIES: u8 = 10;
     /// One record: a sketch with only zeros. It replaces the key.
     pub(super) const BLANK_SKETCH: u8 = 11;
-    /// One record: offset, bytes.
+    /// Size of the sketch's data; one record: offset, bytes.
     pub(super) const SKETCH_DATA: u8 = 12;
     /// Index in the heap; fingerprint, count, item.
     pub(super) const TOP_ITEMS: u8 = 13;

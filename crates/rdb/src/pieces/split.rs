@@ -323,10 +323,12 @@ impl<E> Splitter<'_, E> {
         while at < sketch.data_bytes() {
             let bytes = sketch.read_data(at, self.piece_bytes);
             if bytes.iter().any(|byte| *byte != 0) {
-                self.single(tag::SKETCH_DATA, |out| {
+                let record = |out: &mut Output<'_>| {
                     out.length(at);
                     out.string(&bytes);
-                })?;
+                };
+                self.record(tag::SKETCH_DATA, |out| out.length(sketch.data_bytes()), record)?;
+                self.flush()?;
             }
             at += bytes.len();
         }

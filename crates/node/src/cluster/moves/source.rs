@@ -207,14 +207,17 @@ impl Sender<'_> {
             }
             let at = if is_last { at.to_string() } else { wire::MORE_PARTS.to_owned() };
             link.send(&[wire::PART, number.to_string().as_bytes(), at.as_bytes(), &part]).await?;
-            self.snapshot_bytes.update(|bytes| bytes + part.len() as u64);
-            if is_last {
-                break;
-            }
+            let sent_bytes = self.snapshot_bytes.get() + part.len() as u64;
             throttle.excess_bytes += part.len() as f64;
-            while let Some(wait) = throttle.wait(node) {
+            while !is_last && let Some(wait) = throttle.wait(node) {
+                // A large part counts as sent at the limited rate, or the wait would look like a stall.
+                self.snapshot_bytes.set(sent_bytes - throttle.excess_bytes as u64);
                 job.report_progress(node);
                 tokio::time::sleep(wait).await;
+            }
+            self.snapshot_bytes.set(sent_bytes);
+            if is_last {
+                break;
             }
         }
         Ok(())

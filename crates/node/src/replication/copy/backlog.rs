@@ -112,7 +112,7 @@ impl<R: ChangeReader> Backlog<R> {
         let run = move || {
             allow_preemption();
             if let Err(error) = pump.run(reader) {
-                pump.status.error.get_or_init(|| error);
+                pump.fail(error);
             }
         };
         let thread = thread::Builder::new().name("backlog".to_owned()).spawn(run)?;
@@ -160,6 +160,9 @@ impl<R: ChangeReader> Pump<R> {
                 return Ok(());
             }
             self.read(&mut reader)?;
+            if self.spool.give_way() {
+                return Err(BacklogError::Full);
+            }
             self.deliver().map_err(|error| BacklogError::Disk(error.into()))?;
             self.status.disk_bytes.store(self.spool.disk_bytes(), Ordering::Relaxed);
             self.status.disk_room_bytes.store(self.spool.disk_room_bytes(), Ordering::Relaxed);
@@ -176,6 +179,18 @@ impl<R: ChangeReader> Pump<R> {
             }
         }
         Ok(())
+    }
+
+    /// Still delivers the changes before the gap. A backup that does not follow needs only the first.
+    fn fail(&mut self, error: BacklogError) {
+        if matches!(self.status.error.get_or_init(|| error), BacklogError::Disk(_)) {
+            return;
+        }
+        while !self.spool.is_empty() && !self.queue.is_closed() && self.deliver().is_ok() {
+            self.spool.give_way();
+            self.status.disk_bytes.store(self.spool.disk_bytes(), Ordering::Relaxed);
+            thread::sleep(POLL_INTERVAL);
+        }
     }
 
     /// Reads more of the log. A chunk ends when it is full, or could be sent at once.

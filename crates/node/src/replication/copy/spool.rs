@@ -20,7 +20,7 @@ use crate::node::live::LiveSettings;
 /// A file is full at this size, or at a sixteenth of all that waits. Small files are freed sooner, but
 /// each takes a descriptor.
 const SEGMENT_BYTES_MIN: u64 = 16 << 20;
-/// The free space that a spool never uses, besides that for the node's own next snapshot.
+/// The free space that a spool never uses, besides that for the node's own files.
 const RESERVED_BYTES: u64 = 64 << 20;
 /// How long a measurement of the free space is trusted.
 const MEASURE_INTERVAL: Duration = Duration::from_millis(100);
@@ -42,12 +42,25 @@ pub(crate) fn free_disk_bytes(live: &LiveSettings) -> u64 {
     }
 }
 
-/// The space that a spool may take. A save or an AOF that fails for lack of it would stop all writes.
-fn spare_disk_bytes(node: &Node) -> u64 {
+/// The space that a spool may take, or `None` if it must give back what it has. A save or an AOF that
+/// fails for lack of space would stop all writes.
+fn spare_disk_bytes(node: &Node) -> Option<u64> {
     let live = node.live.load_full();
-    let has_files = live.settings.appendonly || !live.settings.save.is_empty();
-    let reserved = RESERVED_BYTES + if has_files { node.data_bytes() } else { 0 };
-    free_disk_bytes(&live).saturating_sub(reserved)
+    let settings = &live.settings;
+    let free_bytes = free_disk_bytes(&live);
+    if !settings.appendonly && settings.save.is_empty() {
+        return Some(free_bytes.saturating_sub(RESERVED_BYTES));
+    }
+    let mut reserved = RESERVED_BYTES + node.data_bytes();
+    if settings.appendonly {
+        let aof = &node.persistence.aof.stats;
+        let grown =
+            (aof.base_size() / 100).saturating_mul(100 + settings.auto_aof_rewrite_percentage);
+        let rewrite_at = grown.max(settings.auto_aof_rewrite_min_size);
+        reserved = reserved.saturating_add(rewrite_at.saturating_sub(aof.current_size()));
+    }
+    // A save uses its part of the reserve, but never the fixed part.
+    (free_bytes >= RESERVED_BYTES / 2).then(|| free_bytes.saturating_sub(reserved))
 }
 
 enum Chunk {
@@ -70,8 +83,9 @@ struct Segment {
 /// Chunks in the order of their arrival.
 pub(super) struct Spool {
     dir: String,
-    measure_room: Box<dyn Fn() -> u64 + Send>,
+    measure_room: Box<dyn Fn() -> Option<u64> + Send>,
     room_bytes: u64,
+    is_disk_needed: bool,
     measure_at: Instant,
     chunks: VecDeque<Chunk>,
     segments: VecDeque<Segment>,
@@ -93,13 +107,14 @@ impl Spool {
 
     fn in_dir(
         dir: String,
-        measure_room: Box<dyn Fn() -> u64 + Send>,
+        measure_room: Box<dyn Fn() -> Option<u64> + Send>,
         total_memory_bytes: Arc<AtomicU64>,
     ) -> Spool {
         Spool {
             dir,
             measure_room,
             room_bytes: 0,
+            is_disk_needed: false,
             measure_at: Instant::now(),
             chunks: VecDeque::new(),
             segments: VecDeque::new(),
@@ -126,10 +141,34 @@ impl Spool {
     pub(super) fn disk_room_bytes(&mut self) -> u64 {
         let now = Instant::now();
         if now >= self.measure_at {
-            self.room_bytes = (self.measure_room)();
+            let room_bytes = (self.measure_room)();
+            self.room_bytes = room_bytes.unwrap_or(0);
+            self.is_disk_needed = room_bytes.is_none();
             self.measure_at = now + MEASURE_INTERVAL;
         }
         self.room_bytes
+    }
+
+    /// Frees the files if the node needs their space. Returns whether it has: all chunks from the
+    /// first on disk are then lost.
+    pub(super) fn give_way(&mut self) -> bool {
+        if self.segments.is_empty() || self.disk_room_bytes() > 0 || !self.is_disk_needed {
+            return false;
+        }
+        let kept = self.chunks.iter().take_while(|it| matches!(it, Chunk::InMemory(_))).count();
+        for chunk in self.chunks.split_off(kept) {
+            if let Chunk::InMemory(chunk) = chunk {
+                self.on_memory_freed(&chunk);
+            }
+        }
+        self.segments.clear();
+        self.disk_bytes = 0;
+        true
+    }
+
+    fn on_memory_freed(&mut self, chunk: &[u8]) {
+        self.memory_bytes -= chunk.len() as u64;
+        self.total_memory_bytes.fetch_sub(chunk.len() as u64, Ordering::Relaxed);
     }
 
     /// Adds a chunk, which stays in memory if the disk cannot take it.
@@ -185,8 +224,7 @@ impl Spool {
         match self.chunks.pop_front() {
             None => Ok(None),
             Some(Chunk::InMemory(chunk)) => {
-                self.memory_bytes -= chunk.len() as u64;
-                self.total_memory_bytes.fetch_sub(chunk.len() as u64, Ordering::Relaxed);
+                self.on_memory_freed(&chunk);
                 Ok(Some(chunk))
             }
             Some(Chunk::OnDisk { len }) => self.read(len).map(Some),
@@ -221,7 +259,7 @@ mod tests {
 
     fn spool(dir: &Path, room_bytes: u64) -> Spool {
         let dir = dir.to_str().unwrap().to_owned();
-        Spool::in_dir(dir, Box::new(move || room_bytes), Arc::default())
+        Spool::in_dir(dir, Box::new(move || Some(room_bytes)), Arc::default())
     }
 
     fn chunk(number: usize) -> Vec<u8> {
@@ -246,6 +284,19 @@ mod tests {
         (popped..300).for_each(|number| assert_eq!(spool.pop().unwrap(), Some(chunk(number))));
         assert!(spool.is_empty() && spool.segments.is_empty());
         assert_eq!((spool.disk_bytes(), spool.memory_bytes()), (0, 0));
+    }
+
+    #[test]
+    fn a_spool_that_gives_way_keeps_only_what_precedes_its_files() {
+        let mut spool = spool(&std::env::temp_dir(), u64::MAX);
+        spool.push_in_memory(chunk(1));
+        spool.push(chunk(2));
+        spool.push_in_memory(chunk(3));
+        assert!(!spool.give_way());
+        (spool.measure_room, spool.measure_at) = (Box::new(|| None), Instant::now());
+        assert!(spool.give_way() && spool.segments.is_empty());
+        assert_eq!(spool.pop().unwrap(), Some(chunk(1)));
+        assert_eq!((spool.pop().unwrap(), spool.memory_bytes()), (None, 0));
     }
 
     #[test]

@@ -17,21 +17,24 @@ use slotward_types::ReplOffset;
 
 use super::{Session, SessionError, count_written};
 use crate::node::Node;
-use crate::replication::copy::{Backlog, BacklogStatus, CHUNK_BYTES, Next};
+use crate::replication::copy::{Backlog, CHUNK_BYTES, Next};
 use crate::replication::output::Output;
 use crate::replication::pacing::FullSyncPacer;
 use crate::state::replicas::Replica;
 
 /// How often the progress and the write limit are updated during a snapshot.
 const UPDATE_INTERVAL: Duration = Duration::from_millis(20);
+/// A tool that had caught up is listed again when it is this far behind.
+const LISTED_BYTES_MIN: u64 = 8 << 20;
 
 /// A link's backlog and progress.
 pub(super) struct Transfer {
     node: Arc<Node>,
     replica: Arc<Replica>,
+    peer: String,
     /// `None` if the peer wants only the snapshot.
     backlog: Option<Backlog<LogReader>>,
-    /// `None` once the peer has caught up.
+    /// `None` while the peer has caught up.
     progress: Option<Arc<CopyProgress>>,
     start: ReplOffset,
     sent_offset: ReplOffset,
@@ -44,20 +47,38 @@ impl Transfer {
         let Session { node, replica, .. } = session;
         let start = reader.position();
         let backlog = (!replica.peer.rdb_only).then(|| Backlog::start(node, reader)).transpose()?;
-        let kind = if replica.is_follower { CopyKind::FullSync } else { CopyKind::Backup };
         let peer = match replica.peer.listening_port {
             0 => session.connection.client.address().into_owned(),
             port => format!("{}:{port}", replica.ip),
         };
-        Ok(Transfer {
+        let mut transfer = Transfer {
             node: node.clone(),
             replica: replica.clone(),
+            peer,
             backlog,
-            progress: Some(node.replication.copies.register(kind, peer)),
+            progress: None,
             start,
             sent_offset: start,
             sent_bytes: session.sent_bytes.clone(),
-        })
+        };
+        transfer.list();
+        Ok(transfer)
+    }
+
+    /// Shows the copy to operators.
+    fn list(&mut self) {
+        let kind = if self.replica.is_follower { CopyKind::FullSync } else { CopyKind::Backup };
+        self.progress = Some(self.node.replication.copies.register(kind, self.peer.clone()));
+    }
+
+    /// Fails if a replica's changes are lost. A tool may not need them all.
+    fn check_backlog(&self) -> Result<(), SessionError> {
+        let status =
+            self.backlog.as_ref().filter(|_| self.replica.is_follower).map(Backlog::status);
+        match status.and_then(|status| status.error.get().cloned()) {
+            Some(error) => Err(error.into()),
+            None => Ok(()),
+        }
     }
 
     /// The offset up to which the peer has got the changes.
@@ -72,10 +93,10 @@ impl Transfer {
         let mut pacer = FullSyncPacer::new(self.start);
         loop {
             self.record(Some(size.expected_bytes().saturating_sub(self.sent_bytes.get())));
+            if let Err(error) = self.check_backlog() {
+                return error;
+            }
             if let Some((status, progress)) = status.as_deref().zip(self.progress.as_ref()) {
-                if let Some(error) = status.error.get() {
-                    return error.clone().into();
-                }
                 let time_left = progress.report().snapshot_time_left();
                 pacer.update(&self.node, &self.replica, status, time_left);
             }
@@ -95,16 +116,18 @@ impl Transfer {
             ..CopySample::default()
         };
         if let Some(status) = self.backlog.as_ref().map(Backlog::status) {
-            let BacklogStatus { total_bytes, disk_bytes, .. } = &*status;
-            sample.written_bytes = total_bytes.load(Ordering::Relaxed);
+            sample.written_bytes = self.node.replication.offset().0.saturating_sub(self.start.0);
             sample.waiting_bytes = self.waiting_bytes();
-            sample.spooled_bytes = disk_bytes.load(Ordering::Relaxed);
+            sample.spooled_bytes = status.disk_bytes.load(Ordering::Relaxed);
         }
         progress.record(clock::boot_now(), sample);
     }
 
-    /// Reports the progress of the changes, until few of them wait.
+    /// Reports the progress of the changes, unless few of them wait.
     fn on_progress(&mut self) {
+        if self.progress.is_none() && self.waiting_bytes() >= LISTED_BYTES_MIN {
+            self.list();
+        }
         self.record(None);
         if self.waiting_bytes() < CHUNK_BYTES as u64 {
             self.progress = None;
@@ -161,6 +184,7 @@ impl Session {
                 () = self.replica.notify.notified() => self.check_disconnect()?,
                 _ = self.ticks.tick() => {
                     self.check_peer()?;
+                    transfer.check_backlog()?;
                     transfer.on_progress();
                 }
             }
