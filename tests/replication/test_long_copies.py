@@ -22,6 +22,11 @@ def full_syncs(master):
     return master.info("stats")["sync_full"]
 
 
+def temporary_bytes(node):
+    files = pathlib.Path(f"/proc/{node.pid}/fd").iterdir()
+    return sum(file.stat().st_size for file in files if "temp-sync" in str(file.resolve()))
+
+
 def is_linked(replica):
     return replica.info("replication")["master_link_status"] == "up"
 
@@ -103,3 +108,76 @@ def test_a_master_without_a_disk_completes_a_full_sync_under_writes(start_node, 
         with repeating(write, pause_s=0.05):
             eventually(lambda: full_syncs(master) > 1 or is_linked(replica), "the full sync to end")
         assert_synced_once(master, replica)
+
+
+def test_a_backup_completes_without_room_for_the_later_changes(start_node, folder):
+    directory = pathlib.Path(folder) / "gone"
+    directory.mkdir()
+    node = start_node(*OPTIONS, *SMALL_BUFFER, "--rdb-key-save-delay", 50_000, "--dir", directory)
+    node.call("DEBUG", "POPULATE", 2000, "key", 1000)
+    shutil.rmtree(directory)
+    command = [harness.BINARY, "backup", pathlib.Path(folder) / "copy", "--cluster", node.address]
+    with subprocess.Popen(command) as process, contextlib.ExitStack() as ending:
+        ending.callback(process.kill)
+        eventually(lambda: "slotward_copy0" in node.info("replication"), "the snapshot")
+        # The backup's instant comes right after the snapshot's start.
+        time.sleep(1)
+        overwrite(node, ["busy"] * len(keys("", OVERFLOW_MB)))
+        node.call("CONFIG", "SET", "rdb-key-save-delay", 0)
+        assert process.wait(harness.DEADLINE_S) == 0
+    assert full_syncs(node) == 1
+
+
+@pytest.mark.privileged
+def test_waiting_changes_give_their_disk_back_before_the_aof_fails(start_node, folder):
+    directory = pathlib.Path(folder) / "small"
+    directory.mkdir()
+    subprocess.run(["mount", "-t", "tmpfs", "-o", "size=200m", "tmpfs", directory], check=True)
+    with contextlib.ExitStack() as ending:
+        ending.callback(subprocess.run, ["umount", "-l", directory], check=True)
+        node = start_node(*OPTIONS, *SMALL_BUFFER, "--dir", directory, "--appendonly", "yes",
+                          "--auto-aof-rewrite-percentage", 0, "--auto-aof-rewrite-min-size", "1mb")
+        stalled = ending.enter_context(contextlib.closing(Connection(node.port)))
+        stalled.call("REPLCONF", "capa", "slotward-copy")
+        stalled.send_all([("SYNC",)])
+        eventually(lambda: full_syncs(node), "the snapshot")
+        # The AOF fits, but not beside 64 MB of waiting changes.
+        for _ in range(32):
+            overwrite(node, ["busy"] * len(keys("", 5)))
+        eventually(lambda: node.info("persistence")["aof_current_size"] > 160 * MB, "the AOF to have all writes")
+        assert node.info("persistence")["aof_last_write_status"] == "ok"
+
+
+def test_the_queues_of_a_full_sync_evict_no_keys(start_node):
+    master = start_node(*OPTIONS, "--repl-backlog-size", "1mb", "--maxmemory-policy", "allkeys-lru")
+    replica = start_node(*OPTIONS)
+    names = keys("key", 20)
+    overwrite(master, names)
+    master.call("CONFIG", "SET", "maxmemory", master.info("memory")["used_memory"] + 3 * MB)
+    with SlowLink(master.port, 10 * MB) as link:
+        replica.call("REPLICAOF", HOST, link.port)
+        with repeating(lambda: overwrite(master, names[:10]), pause_s=0.05):
+            eventually(lambda: is_linked(replica), "the full sync to end")
+            time.sleep(1)
+        assert_synced_once(master, replica)
+    assert master.info("stats")["evicted_keys"] == 0
+
+
+def test_writers_go_on_while_a_snapshot_sends_a_large_value(start_node):
+    master = start_node(*OPTIONS, "--maxmemory", "128mb", "--rdbcompression", "no")
+    replica = start_node(*OPTIONS)
+    names = keys("key", OVERFLOW_MB)
+    overwrite(master, names)
+    master.call("SETRANGE", "large", 40 * MB, "x")
+    with SlowLink(master.port, MB / 5) as link:
+        replica.call("REPLICAOF", HOST, link.port)
+        eventually(lambda: replica.info("replication")["master_sync_read_bytes"] > 0, "the transfer")
+        # This hands the value to the snapshot, which sends it next.
+        master.call("EXPIRE", "large", 3600)
+        renew_ttls(master, names)
+        # Without a place for the old keys, the value would have had to go to disk to get out of their way.
+        assert 10 * MB < temporary_bytes(master) < 40 * MB
+        link.lift_limit()
+        eventually(lambda: is_linked(replica), "the full sync to end")
+        master.wait_replicated(1)
+    assert replica.call("DEBUG", "DIGEST") == master.call("DEBUG", "DIGEST")

@@ -138,6 +138,11 @@ impl Section {
         std::mem::replace(self, empty)
     }
 
+    /// The bytes of an uncompressed section, for [`Writer::append_encoded`], and the number of its keys.
+    pub fn into_bytes(self) -> (Vec<u8>, u64) {
+        (self.out.bytes, self.entries)
+    }
+
     /// Size in bytes.
     pub fn len(&self) -> usize {
         self.out.bytes.len()
@@ -255,6 +260,13 @@ impl Writer {
         dest.out.append(&mut section.out);
         dest.entries += std::mem::take(&mut section.entries);
         dest.db = section.db.take().or(dest.db);
+    }
+
+    /// Adds the result of [`Section::into_bytes`].
+    pub fn append_encoded(&mut self, bytes: &[u8], entries: u64) {
+        self.section.out.raw(bytes);
+        self.section.entries += entries;
+        self.section.db = None;
     }
 
     /// Number of keys written.

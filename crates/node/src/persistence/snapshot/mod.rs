@@ -6,6 +6,7 @@
 //! stream. Used for full syncs (`replication`), RDB files (`save`) and AOF bases.
 
 mod save;
+mod set_aside;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -32,6 +33,7 @@ use slotward_types::{Epoch, Slot, slot_of};
 
 use crate::node::Node;
 use crate::persistence::parts::{self, LateFields};
+use set_aside::SetAside;
 
 pub(crate) use save::{
     SaveError, SaveTarget, StartedSave, begin_save, begin_save_slots, remove_temp_files,
@@ -257,14 +259,18 @@ impl Sink {
         self.large_entries.lock().pop()
     }
 
+    fn next_full_buffer(&self) -> Option<Section> {
+        let section = self.full_buffers.lock().pop()?;
+        self.pressure.sub(section.len() as u64);
+        Some(section)
+    }
+
     /// Returns the encoded bytes once they fill a chunk.
     fn next_chunk(&self) -> Option<Vec<u8>> {
         let mut writer = self.writer.lock();
         writer.append(&mut self.scanned.lock());
         while writer.pending_bytes() < CHUNK_BYTES {
-            let mut section = self.full_buffers.lock().pop()?;
-            self.pressure.sub(section.len() as u64);
-            writer.append(&mut section);
+            writer.append(&mut self.next_full_buffer()?);
         }
         Some(writer.take())
     }
@@ -317,12 +323,16 @@ impl Snapshot {
             self.sink.writer.lock().aux(name, &value);
             self.emit_chunks(&mut yielder, &mut emit)?;
         }
-        self.scan(&mut cursor, &mut emit)?;
+        let mut set_aside = SetAside::new(&self.node);
+        self.scan(&mut cursor, &mut set_aside, &mut emit)?;
         // The sink receives no more entries after this call.
         let remaining = self.node.keyspace.end_snapshot(self.id);
         self.sink.flush_side_buffers();
         self.node.finish_snapshot(|| {
             self.emit_chunks(&mut yielder, &mut emit)?;
+            while set_aside.append_next(&mut self.sink.writer.lock())? {
+                self.emit_chunks(&mut yielder, &mut emit)?;
+            }
             remaining.read(self.node.keyspace, |db, entry| {
                 self.write_remaining(db, entry, &mut yielder, &mut emit)
             })
@@ -337,6 +347,7 @@ impl Snapshot {
     fn scan(
         &self,
         cursor: &mut WalkCursor,
+        set_aside: &mut SetAside,
         emit: &mut (dyn FnMut(Vec<u8>) -> io::Result<()> + Send),
     ) -> io::Result<()> {
         let mut yielder = Yielder::new();
@@ -361,9 +372,11 @@ impl Snapshot {
                 let mut read = self.progress.size.begin_large(entry.bytes);
                 self.sink.writer.lock().large_entry(entry, |chunk| {
                     read.on_piece(chunk.len());
+                    set_aside.relieve(&self.sink)?;
                     emit(chunk)
                 })?;
             }
+            set_aside.append_next(&mut self.sink.writer.lock())?;
             self.emit_chunks(&mut yielder, emit)?;
             yielder.after_walk(scanned);
             let keys = self.sink.writer.lock().entries();

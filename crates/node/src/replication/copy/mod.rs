@@ -10,8 +10,8 @@ mod spool;
 
 pub(crate) use backlog::{Backlog, BacklogError, BacklogStatus, ChangeReader, Next};
 pub(crate) use outbox::Outbox;
-pub(crate) use spool::free_disk_bytes;
 pub use spool::spool_file;
+pub(crate) use spool::{Spool, free_disk_bytes};
 
 /// The size in which snapshots and changes are passed on.
 pub(crate) const CHUNK_BYTES: usize = 256 << 10;

@@ -73,9 +73,7 @@ impl<T: Clone> Outbox<T> {
         if self.receivers.is_empty() {
             return Ok(true);
         }
-        if self.spool.give_way() {
-            return Err(io::Error::other("the node's own files need the room in dir"));
-        }
+        self.spool.ensure_whole()?;
         while self.has_room()
             && let Some(chunk) = self.spool.pop()?
         {

@@ -81,7 +81,7 @@ struct Segment {
 }
 
 /// Chunks in the order of their arrival.
-pub(super) struct Spool {
+pub(crate) struct Spool {
     dir: String,
     measure_room: Box<dyn Fn() -> Option<u64> + Send>,
     room_bytes: u64,
@@ -98,7 +98,7 @@ pub(super) struct Spool {
 
 impl Spool {
     /// An empty spool in the node's directory.
-    pub(super) fn new(node: &Arc<Node>) -> Spool {
+    pub(crate) fn new(node: &Arc<Node>) -> Spool {
         let dir = node.live.load().settings.dir.clone();
         let total_memory_bytes = node.replication.spool_memory_bytes.clone();
         let node = node.clone();
@@ -138,7 +138,7 @@ impl Spool {
     }
 
     /// How much more the disk can take.
-    pub(super) fn disk_room_bytes(&mut self) -> u64 {
+    pub(crate) fn disk_room_bytes(&mut self) -> u64 {
         let now = Instant::now();
         if now >= self.measure_at {
             let room_bytes = (self.measure_room)();
@@ -166,13 +166,21 @@ impl Spool {
         true
     }
 
+    /// Like [`Spool::give_way`], for chunks that are useless unless all are there.
+    pub(crate) fn ensure_whole(&mut self) -> io::Result<()> {
+        match self.give_way() {
+            true => Err(io::Error::other("the node's own files need the room in dir")),
+            false => Ok(()),
+        }
+    }
+
     fn on_memory_freed(&mut self, chunk: &[u8]) {
         self.memory_bytes -= chunk.len() as u64;
         self.total_memory_bytes.fetch_sub(chunk.len() as u64, Ordering::Relaxed);
     }
 
     /// Adds a chunk, which stays in memory if the disk cannot take it.
-    pub(super) fn push(&mut self, chunk: Vec<u8>) {
+    pub(crate) fn push(&mut self, chunk: Vec<u8>) {
         let len = chunk.len();
         if self.disk_room_bytes() <= len as u64 {
             return self.push_in_memory(chunk);
@@ -184,7 +192,7 @@ impl Spool {
             return self.push_in_memory(chunk);
         }
         if !std::mem::replace(&mut self.has_used_disk, true) {
-            tracing::info!("a copy's receiver is slow: what waits for it goes to disk");
+            tracing::info!("what has to wait for a snapshot or its receiver goes to disk");
         }
         self.room_bytes -= len as u64;
         self.disk_bytes += len as u64;
@@ -220,7 +228,7 @@ impl Spool {
     }
 
     /// Takes the oldest chunk.
-    pub(super) fn pop(&mut self) -> io::Result<Option<Vec<u8>>> {
+    pub(crate) fn pop(&mut self) -> io::Result<Option<Vec<u8>>> {
         match self.chunks.pop_front() {
             None => Ok(None),
             Some(Chunk::InMemory(chunk)) => {
