@@ -14,6 +14,9 @@ use slotward_types::Slot;
 
 /// Measuring the slots of a master visits all of its keys.
 const MEASURE_TIMEOUT: Duration = Duration::from_secs(300);
+/// Masters that free less than this in that time have nothing left to delete.
+const FREED_BYTES_MIN: u64 = 1 << 20;
+const FREEING_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A range of slots that moves between the masters at two addresses.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -38,10 +41,31 @@ pub(super) fn check(
     moves: &[PlannedMove],
     allow_eviction: bool,
 ) -> anyhow::Result<()> {
-    let memory = |address: &str| {
-        let info = access.connect(address)?.text(&["INFO"])?;
-        anyhow::Ok(NodeMemory::new(address, &info))
+    let masters: BTreeSet<_> = moves.iter().flat_map(|one| [&one.from, &one.to]).collect();
+    let data_bytes = || -> anyhow::Result<u64> {
+        masters.iter().map(|address| Ok(memory_of(access, address)?.data_bytes())).sum()
     };
+    let mut before = None;
+    loop {
+        let refusal = match check_now(access, moves, allow_eviction) {
+            Err(error) if error.is::<DoesNotFit>() => error,
+            outcome => return outcome,
+        };
+        // A master may still be deleting the keys of an earlier move.
+        let now = data_bytes()?;
+        if before.replace(now).is_some_and(|before| before < now + FREED_BYTES_MIN) {
+            return Err(refusal);
+        }
+        std::thread::sleep(FREEING_INTERVAL);
+    }
+}
+
+fn memory_of(access: &Access, address: &str) -> anyhow::Result<NodeMemory> {
+    Ok(NodeMemory::new(address, &access.connect(address)?.text(&["INFO"])?))
+}
+
+fn check_now(access: &Access, moves: &[PlannedMove], allow_eviction: bool) -> anyhow::Result<()> {
+    let memory = |address| memory_of(access, address);
     let mut targets = BTreeMap::new();
     for address in moves.iter().map(|one| one.to.as_str()).collect::<BTreeSet<_>>() {
         let target = memory(address)?;
