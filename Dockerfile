@@ -1,14 +1,15 @@
 # One image for nodes, sentinels and tools. It accepts the arguments of the official Redis image (see
 # deploy/docker/docker-entrypoint.sh). Requires BuildKit, Docker's default builder.
 
-ARG RUST_IMAGE=rust:1.95-slim-bookworm
+ARG RUST_IMAGE=rust:1.100-slim-bookworm
 FROM ${RUST_IMAGE} AS build
 # jemalloc and AWS-LC are compiled from C; the other packages are for scripts/ship.sh. Versions are not pinned, because
 # Debian keeps only the newest.
 # hadolint ignore=DL3008
 RUN apt-get update \
-    && apt-get install -y --no-install-recommends build-essential llvm-19 openssl redis-tools \
-    && rm -rf /var/lib/apt/lists/*
+    && apt-get install -y --no-install-recommends build-essential openssl redis-tools \
+    && rm -rf /var/lib/apt/lists/* \
+    && { [ -x "$(rustc --print target-libdir)/../bin/llvm-profdata" ] || rustup component add llvm-tools; }
 WORKDIR /src
 COPY . .
 # Each platform has its own caches, which one build uses at a time. Otherwise a build could copy the binary of another.

@@ -17,9 +17,10 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[1]
 CRATES = f"{ROOT}/crates/"
-# These must be able to read the profile format of Rust's LLVM.
-PROFDATA = "llvm-profdata-19"
-COV = "llvm-cov-19"
+# Only the tools of Rust's own LLVM can read its profiles.
+LLVM_TOOLS = Path(subprocess.check_output(["rustc", "--print", "target-libdir"], text=True).strip()).parent / "bin"
+PROFDATA = str(LLVM_TOOLS / "llvm-profdata")
+COV = str(LLVM_TOOLS / "llvm-cov")
 # The share of the full coverage that `make test` must reach.
 QUICK_SHARE_MIN = 0.9
 

@@ -57,7 +57,7 @@ let_services_be() {
 need_build() {
     need cc build-essential
     if ! command -v cargo >/dev/null 2>&1; then
-        say "cargo is missing: install Rust 1.95 or newer (rustup.rs)"
+        say "cargo is missing: install Rust 1.100 or newer (rustup.rs)"
         exit 1
     fi
 }
@@ -95,16 +95,16 @@ venv() {
     fi
 }
 
-# The console's linter needs Node.js 20.19 or newer, and Debian 12 has 18.
+# The console's checks and the tests' clients need Node.js 26, and Debian 12 has 18.
 newer_node() {
-    oldest=v20.19.0
+    oldest=v26.0.0
     [ "$(printf '%s\n' "$oldest" "$(node --version)" | sort -V | head -n 1)" != "$oldest" ] || return 0
     if ! command -v micromamba >/dev/null 2>&1; then
         say "Node.js $(node --version) is too old: install $oldest or newer (nodejs.org), or micromamba"
         exit 1
     fi
-    say "installing Node.js 22"
-    micromamba create -y -q -p "$PWD/.venv/node" -c conda-forge nodejs=22 >/dev/null
+    say "installing Node.js 26"
+    micromamba create -y -q -p "$PWD/.venv/node" -c conda-forge nodejs=26 >/dev/null
     hash -r
 }
 
@@ -130,16 +130,15 @@ need_page() {
     need npm npm
 }
 
-need_ship() {
-    # Must be able to read the profile format of Rust's LLVM.
-    need llvm-profdata-19 llvm-19
-    need redis-benchmark redis-tools
-    need openssl openssl
+# Only the tools of Rust's own LLVM can read its profiles.
+llvm_tools() {
+    [ -x "$(rustc --print target-libdir)/../bin/llvm-profdata" ] || rustup component add llvm-tools
 }
 
-need_coverage() {
-    # Must be able to read the profile format of Rust's LLVM.
-    need llvm-cov-19 llvm-19
+need_ship() {
+    llvm_tools
+    need redis-benchmark redis-tools
+    need openssl openssl
 }
 
 need_far() {
@@ -295,7 +294,7 @@ for part in "$@"; do
     page) need_page && apt_install && newer_node && page_modules ;;
     test) test_tools ;;
     test-all) all_test_tools ;;
-    coverage) need_coverage && apt_install ;;
+    coverage) llvm_tools ;;
     *) say "unknown part: $part" && exit 1 ;;
     esac
 done

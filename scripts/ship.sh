@@ -313,7 +313,7 @@ train_cluster() {
     sleep 20
 }
 
-profdata=$(command -v llvm-profdata-19 || command -v llvm-profdata)
+profdata=$(rustc --print target-libdir)/../bin/llvm-profdata
 rm -rf "$folder/profiles" "$folder"/data-*
 build "-Cprofile-generate=$folder/profiles"
 trap 'redis-cli -p "$port" shutdown nosave; redis-cli -p $((port + 1)) shutdown nosave' EXIT

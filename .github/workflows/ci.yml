@@ -14,7 +14,7 @@ jobs:
     timeout-minutes: 120
     # All steps run as root in this container, including those that save and restore the cache.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # The tests create network namespaces and mounts, and use io_uring, which Docker's seccomp profile blocks.
       # --init reaps detached servers.
       options: --privileged --init

@@ -42,7 +42,7 @@ jobs:
           - torture
     # As in ci.yml.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --privileged --init
     steps:
       - uses: actions/checkout@v6

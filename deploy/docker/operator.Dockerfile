@@ -1,7 +1,7 @@
 # The Kubernetes operator. From the repository's root:
 #   docker build -f deploy/docker/operator.Dockerfile -t slotward-operator .
 
-ARG RUST_IMAGE=rust:1.95-slim-bookworm
+ARG RUST_IMAGE=rust:1.100-slim-bookworm
 FROM ${RUST_IMAGE} AS build
 # hadolint ignore=DL3008
 RUN apt-get update \

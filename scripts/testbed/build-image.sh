@@ -4,10 +4,10 @@ set -eu
 here=$(dirname "$0")
 root=${TESTBED_DIR:-target/testbed}/rust
 if [ "${1-}" != build ]; then
-    "$here/../install.sh" testbed
+    "$here/../install.sh" testbed ship
     cargo=$root/usr/local/cargo
     if [ ! -d "$cargo" ]; then
-        "$here/bootstrap.sh" "$root" build-essential,llvm-19,ca-certificates,openssl,redis-tools
+        "$here/bootstrap.sh" "$root" build-essential,ca-certificates,openssl,redis-tools
         cp -a "$(rustc --print sysroot)"/{bin,lib} "$root/usr/local"
         mkdir "$cargo"
     fi

@@ -21,10 +21,10 @@ runs:
       with:
         tool: cargo-nextest
 
-    # The console's linter does not run on Debian 12's Node.js 18.
+    # Debian 12 has only Node.js 18.
     - uses: actions/setup-node@v6
       with:
-        node-version: 22
+        node-version: 26
 
     # scripts/install.sh gets Helm, Redis 8.8, cargo-deny and actionlint from conda-forge.
     - uses: mamba-org/setup-micromamba@v2

@@ -48,6 +48,8 @@ mod table;
 mod tentative;
 mod write;
 
+use std::convert::Infallible;
+
 pub use clock::{
     Clock, Identity, Progress, REGIONS_MAX, RegionId, RegionSet, Timestamp, Vector, Version,
 };
@@ -87,8 +89,10 @@ pub enum Error {
     ClockAhead(i64),
 }
 
-impl From<postcard::Error> for Error {
-    fn from(error: postcard::Error) -> Error {
+type DecodeError = postcard::DeserializerError<postcard::UnexpectedEnd, Infallible>;
+
+impl From<DecodeError> for Error {
+    fn from(error: DecodeError) -> Error {
         Error::Damaged(error.to_string())
     }
 }
@@ -100,15 +104,17 @@ fn encode(value: &impl serde::Serialize, out: &mut Vec<u8>) {
 
     impl postcard::ser_flavors::Flavor for Appender<'_> {
         type Output = ();
+        type PushError = Infallible;
+        type FinalizeError = Infallible;
 
         #[inline]
-        fn try_push(&mut self, byte: u8) -> postcard::Result<()> {
+        fn try_push(&mut self, byte: u8) -> Result<(), Infallible> {
             self.0.push(byte);
             Ok(())
         }
 
         #[inline]
-        fn try_extend(&mut self, bytes: &[u8]) -> postcard::Result<()> {
+        fn try_extend(&mut self, bytes: &[u8]) -> Result<(), Infallible> {
             match bytes {
                 [byte] => self.0.push(*byte),
                 _ => self.0.extend_from_slice(bytes),
@@ -116,7 +122,7 @@ fn encode(value: &impl serde::Serialize, out: &mut Vec<u8>) {
             Ok(())
         }
 
-        fn finalize(self) -> postcard::Result<()> {
+        fn finalize(self) -> Result<(), Infallible> {
             Ok(())
         }
     }

@@ -84,7 +84,7 @@ pub fn encode_payload(stored: &StoredSearch) -> Vec<u8> {
             .iter()
             .map(|index| (&index.name, &index.args, &index.aliases, &index.synonyms)),
     );
-    postcard::to_allocvec(&(PAYLOAD_VERSION, indexes, &stored.dictionaries)).expect("serializable")
+    postcard::to_vec(&(PAYLOAD_VERSION, indexes, &stored.dictionaries)).expect("serializable")
 }
 
 /// Decodes the output of [`encode_payload`]. `None` if the format is unknown.

@@ -180,7 +180,7 @@ impl Sampler {
         slots.filter(|slot| !skew.is_heavy(*slot)).count() as u64
     }
 
-    fn next_visits(&mut self, keyspace: &Keyspace) -> SmallVec<[Visit; BATCH_SLOTS]> {
+    fn next_visits(&mut self, keyspace: &Keyspace) -> SmallVec<Visit, BATCH_SLOTS> {
         let mut visits = SmallVec::new();
         let mut has_wrapped = false;
         while visits.len() < BATCH_SLOTS {
@@ -240,8 +240,8 @@ impl Sampler {
         keyspace: &'k Keyspace,
         visits: &[Visit],
         is_urgent: bool,
-    ) -> Option<SmallVec<[SlotGuard<'k>; BATCH_SLOTS]>> {
-        let mut guards = SmallVec::<[SlotGuard<'_>; BATCH_SLOTS]>::new();
+    ) -> Option<SmallVec<SlotGuard<'k>, BATCH_SLOTS>> {
+        let mut guards = SmallVec::<SlotGuard<'_>, BATCH_SLOTS>::new();
         for (index, visit) in visits.iter().enumerate() {
             if visits[..index].iter().any(|earlier| earlier.slot == visit.slot) {
                 continue;
@@ -267,7 +267,7 @@ impl Sampler {
         clock: AccessClock,
         visit: &mut impl FnMut(KeyHandle, SampledKey<'_>),
     ) -> usize {
-        let mut buckets = SmallVec::<[(DbIndex, Slot, &Table<Entry>, Bucket); 32]>::new();
+        let mut buckets = SmallVec::<(DbIndex, Slot, &Table<Entry>, Bucket), 32>::new();
         for &Visit { slot, first, stride } in visits {
             if guards.iter().all(|guard| guard.slot() != slot) {
                 continue;

@@ -106,7 +106,7 @@ async fn query_once<P: PartialResult>(
 /// Encodes the key prefixes that passed the ACL check, to detect an index that is replaced while
 /// the request waits.
 fn scope(index: &SearchIndex) -> Vec<u8> {
-    postcard::to_extend(&index.definition().prefixes, vec![SCOPE_SEPARATOR]).expect("serializable")
+    postcard::to_vec(&(SCOPE_SEPARATOR, &index.definition().prefixes)).expect("serializable")
 }
 
 /// Handles `SLOTWARD ASK` if it is an index request.
@@ -191,7 +191,7 @@ impl<P: PartialResult> ShardQuery for IndexQuery<P> {
     }
 
     fn encode(parts: &[P]) -> Vec<u8> {
-        postcard::to_allocvec(parts).expect("serializable")
+        postcard::to_vec(parts).expect("serializable")
     }
 
     fn decode(bytes: &[u8]) -> Option<Vec<P>> {

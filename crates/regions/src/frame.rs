@@ -38,7 +38,7 @@ fn damaged(why: impl std::fmt::Display) -> io::Error {
 
 /// Encodes a message as frames.
 pub fn encode(message: &impl Serialize, codec: Codec) -> Vec<u8> {
-    let bytes = postcard::to_stdvec(message).expect("messages are serializable");
+    let bytes = postcard::to_vec(message).expect("messages are serializable");
     let mut out = Vec::new();
     let mut rest = &bytes[..];
     loop {

@@ -392,12 +392,12 @@ impl Regions {
     /// Encodes the payload for the Raft log.
     pub fn encode(&self) -> Vec<u8> {
         let payload = if self.active.is_empty() {
-            postcard::to_stdvec(&(FORMAT_VERSION, &self.pairs))
+            postcard::to_vec(&(FORMAT_VERSION, &self.pairs))
         } else if self.active.values().any(Membership::has_v2) {
-            postcard::to_stdvec(&(FORMAT_VERSION_ACTIVE_V2, &self.pairs, &self.active))
+            postcard::to_vec(&(FORMAT_VERSION_ACTIVE_V2, &self.pairs, &self.active))
         } else {
             let active = self.active.iter().map(|(kind, own)| (kind, PairMembership::from(own)));
-            postcard::to_stdvec(&(FORMAT_VERSION_ACTIVE, &self.pairs, Vec::from_iter(active)))
+            postcard::to_vec(&(FORMAT_VERSION_ACTIVE, &self.pairs, Vec::from_iter(active)))
         };
         payload.expect("regions are serializable")
     }

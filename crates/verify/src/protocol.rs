@@ -93,7 +93,7 @@ pub enum Response {
 
 /// Encodes a message.
 pub fn encode(message: &impl Serialize) -> Vec<u8> {
-    postcard::to_stdvec(&(VERSION, message)).expect("messages are serializable")
+    postcard::to_vec(&(VERSION, message)).expect("messages are serializable")
 }
 
 /// Decodes a message. `None` if it is malformed, or of another version.

@@ -533,7 +533,7 @@ impl LargeZSet {
     fn remove_at<R>(&mut self, rank: usize, visit: impl FnOnce(&[u8], f64) -> R) -> R {
         let entry = self.tree.remove_at(rank);
         // Copied, because removing the record frees the original.
-        let member = SmallVec::<[u8; 64]>::from_slice(entry.ptr.member());
+        let member = SmallVec::<u8, 64>::from(entry.ptr.member());
         let existed = self.index.remove(self.index.hash(&member), &member);
         assert!(existed, "every member in the tree has its record");
         visit(&member, entry.score)

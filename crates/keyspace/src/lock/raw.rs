@@ -44,7 +44,7 @@ impl LockByte {
     /// Takes the lock if it is free, ahead of any waiters.
     pub(super) fn try_barge(&self) -> bool {
         let acquire = |state| (state & LOCKED == 0).then_some(state | LOCKED);
-        self.0.fetch_update(Ordering::Acquire, Ordering::Relaxed, acquire).is_ok()
+        self.0.try_update(Ordering::Acquire, Ordering::Relaxed, acquire).is_ok()
     }
 
     /// Like `try_barge`, but spins briefly if the holder may be about to unlock.
@@ -76,7 +76,7 @@ impl LockByte {
     /// Takes the lock if it has an unclaimed grant.
     pub(super) fn try_borrow(&self) -> bool {
         let borrow = |state| (state & GRANTED != 0).then_some(state ^ (GRANTED | BORROWED));
-        self.0.fetch_update(Ordering::Acquire, Ordering::Relaxed, borrow).is_ok()
+        self.0.try_update(Ordering::Acquire, Ordering::Relaxed, borrow).is_ok()
     }
 
     /// Unlocks if there are no waiters.
@@ -92,13 +92,13 @@ impl LockByte {
             _ if state & (QUEUED | WOKEN) == QUEUED => None,
             _ => Some(state & !LOCKED),
         };
-        self.0.fetch_update(Ordering::Release, Ordering::Relaxed, release).is_ok()
+        self.0.try_update(Ordering::Release, Ordering::Relaxed, release).is_ok()
     }
 
     fn claim_grant(&self) {
         let claim = |state| (state & GRANTED != 0).then_some(state & !GRANTED);
         // If the bit is clear, the lock is borrowed and will be returned shortly.
-        while self.0.fetch_update(Ordering::Acquire, Ordering::Relaxed, claim).is_err() {
+        while self.0.try_update(Ordering::Acquire, Ordering::Relaxed, claim).is_err() {
             std::hint::spin_loop();
         }
     }

@@ -211,8 +211,8 @@ impl Slots {
     }
 
     /// The databases that may have keys in the slot.
-    pub(crate) fn databases_in(&self, slot: Slot) -> SmallVec<[DbIndex; 8]> {
-        let mut databases = SmallVec::from_slice(&[DbIndex(0)]);
+    pub(crate) fn databases_in(&self, slot: Slot) -> SmallVec<DbIndex, 8> {
+        let mut databases = SmallVec::from([DbIndex(0)]);
         self.with_directory(slot, |directory| databases.extend(directory.databases()));
         databases
     }
@@ -389,7 +389,7 @@ impl Slots {
             if new != 0 {
                 let earlier = |current: u64| (current == 0 || new < current).then_some(new);
                 let _unchanged =
-                    expiry_hints.fetch_update(Ordering::Relaxed, Ordering::Relaxed, earlier);
+                    expiry_hints.try_update(Ordering::Relaxed, Ordering::Relaxed, earlier);
             }
         }
     }

@@ -148,7 +148,7 @@ impl WorkerLoad {
         // The excess is half the difference. Moving twice as much would only swap the roles.
         let shed =
             |excess: u64| (1..=excess * 3 / 2).contains(&load).then(|| excess.saturating_sub(load));
-        self.excess.fetch_update(Ordering::Acquire, Ordering::Relaxed, shed).ok()?;
+        self.excess.try_update(Ordering::Acquire, Ordering::Relaxed, shed).ok()?;
         connection.home = None;
         Some(self.target.load(Ordering::Relaxed))
     }

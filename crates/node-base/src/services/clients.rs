@@ -244,7 +244,7 @@ impl Client {
     /// Assigns the client to another worker, unless it is pinned.
     pub fn try_set_worker(&self, worker: u16) -> bool {
         let unless_pinned = |word: u32| (word & PINNED == 0).then_some(worker.into());
-        self.worker.fetch_update(Ordering::AcqRel, Ordering::Relaxed, unless_pinned).is_ok()
+        self.worker.try_update(Ordering::AcqRel, Ordering::Relaxed, unless_pinned).is_ok()
     }
 
     /// The client's memory usage.

@@ -197,7 +197,7 @@ impl Pause {
     fn set(&self, state: Paused) {
         let update = |before: u8| Some((before & !CLIENT_PAUSE_MASK) | state as u8);
         // Cannot fail: the closure always returns `Some`.
-        let _before = self.state.fetch_update(Ordering::AcqRel, Ordering::Acquire, update);
+        let _before = self.state.try_update(Ordering::AcqRel, Ordering::Acquire, update);
     }
 
     /// Waits until a command can run, given whether it writes.

@@ -27,7 +27,7 @@ pub(super) const UNITS_PER_YIELD: usize = 256;
 const BEHIND_BYTES: usize = 128 << 10;
 const PAUSE_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-pub(super) type Commands<'c> = SmallVec<[(DbIndex, Args<'c>); 4]>;
+pub(super) type Commands<'c> = SmallVec<(DbIndex, Args<'c>), 4>;
 
 /// Parses the commands of entries.
 pub(super) struct EntryParser {
@@ -146,7 +146,7 @@ impl Follower {
         unit: &[Entry<'_>],
     ) -> anyhow::Result<()> {
         loop {
-            let mut accepted = SmallVec::<[Entry<'_>; 1]>::new();
+            let mut accepted = SmallVec::<Entry<'_>, 1>::new();
             for entry in unit {
                 if self.receiver.borrow().accepts(link, entry, self.node.tenure(entry.slot))? {
                     accepted.push(*entry);

@@ -360,7 +360,7 @@ impl Evictor<'_> {
         {
             return false;
         }
-        let key = SmallVec::<[u8; 64]>::from_slice(sampled.key);
+        let key = SmallVec::<u8, 64>::from(sampled.key);
         let is_removed = db.remove(&node.keyspace.key(&key));
         // The lookup may have found the key, or some of its fields, expired.
         if db.has_expired() {

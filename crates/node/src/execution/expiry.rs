@@ -59,7 +59,7 @@ const BLOCKS: u16 = Slot::COUNT / BLOCK_SLOTS;
 // The blocks cover every slot, and the cursor wraps evenly.
 const _: () = assert!(BLOCKS * BLOCK_SLOTS == Slot::COUNT && 65_536 % BLOCKS as u32 == 0);
 
-type SlotBatch = SmallVec<[Slot; PREFETCH_SLOTS]>;
+type SlotBatch = SmallVec<Slot, PREFETCH_SLOTS>;
 
 /// The expiry state that all workers share.
 pub struct ExpiryState {
@@ -236,7 +236,7 @@ impl<'w> Cycle<'w> {
     fn expire_batch(&mut self, slots: &mut SlotBatch, now: UnixMillis) -> SlotBatch {
         let _barrier = self.worker.participant.enter();
         let keyspace = self.worker.node.keyspace;
-        let mut guards = SmallVec::<[SlotGuard<'_>; PREFETCH_SLOTS]>::new();
+        let mut guards = SmallVec::<SlotGuard<'_>, PREFETCH_SLOTS>::new();
         let mut contended = SlotBatch::new();
         for slot in slots.drain(..) {
             match keyspace.try_lock(slot) {

@@ -80,7 +80,7 @@ impl PendingEffects {
     }
 
     /// The commands, as the replication log takes them.
-    pub(crate) fn as_commands(&self) -> SmallVec<[(DbIndex, Args<'_>); 4]> {
+    pub(crate) fn as_commands(&self) -> SmallVec<(DbIndex, Args<'_>), 4> {
         self.commands.iter().map(|(db, args)| (*db, args.as_args())).collect()
     }
 }

@@ -122,7 +122,7 @@ impl PreparedKey {
 }
 
 /// Keys whose slots are being fetched, and whose hash table groups and entries come next.
-type PendingKeys<'b> = SmallVec<[Key<'b>; PREFETCH_KEYS_MAX]>;
+type PendingKeys<'b> = SmallVec<Key<'b>, PREFETCH_KEYS_MAX>;
 
 /// Looks up a group's commands and prefetches their data in stages, so that cache misses overlap.
 pub fn prepare(node: &Node, db: DbIndex, buffer: &[u8], scratch: &mut Scratch) {
@@ -201,7 +201,7 @@ fn prefetch_members(
     spans: &[Span],
     commands: &[PreparedCommand],
 ) {
-    let mut members = SmallVec::<[&[u8]; PREFETCH_GROUP]>::new();
+    let mut members = SmallVec::<&[u8], PREFETCH_GROUP>::new();
     for prepared in commands {
         members.extend(prepared.argv(buffer, spans).get(prepared.member_index.into()));
     }

@@ -96,7 +96,7 @@ impl ExecutionContext<'_> {
             return;
         }
         self.append_staged();
-        let mut commands: smallvec::SmallVec<[(DbIndex, Args<'_>); 4]> = expired
+        let mut commands: smallvec::SmallVec<(DbIndex, Args<'_>), 4> = expired
             .iter()
             .map(|expiration| (expiration.db, expiration.command.as_args()))
             .collect();

@@ -77,7 +77,7 @@ pub(super) fn try_write_parts<'p>(
     stream: &Stream,
     parts: impl Iterator<Item = &'p [u8]>,
 ) -> io::Result<usize> {
-    let slices: SmallVec<[_; PARTS_PER_WRITE]> =
+    let slices: SmallVec<_, PARTS_PER_WRITE> =
         parts.take(PARTS_PER_WRITE).map(IoSlice::new).collect();
     stream.try_write_vectored(&slices)
 }

@@ -25,7 +25,7 @@ const COMMAND_BYTES_MAX: usize = 1 << 10;
 #[derive(Debug, Default)]
 pub(crate) struct HeldWrites {
     pub(crate) commands: Sequence,
-    locks: SmallVec<[(Slot, Locked<'static>); PREFETCH_GROUP]>,
+    locks: SmallVec<(Slot, Locked<'static>), PREFETCH_GROUP>,
 }
 
 impl HeldWrites {

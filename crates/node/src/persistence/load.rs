@@ -383,12 +383,12 @@ impl<'l> Loader<'l> {
     fn insert_batch(
         &self,
         db: DbIndex,
-        entries: SmallVec<[Entry; PREFETCH_BATCH]>,
+        entries: SmallVec<Entry, PREFETCH_BATCH>,
         held: &mut Option<(Slot, Locked<'l>)>,
     ) {
         let keyspace = self.keyspace;
         // Prefetch, so that the keys' cache misses overlap.
-        let mut locations = SmallVec::<[(Slot, u64); PREFETCH_BATCH]>::new();
+        let mut locations = SmallVec::<(Slot, u64), PREFETCH_BATCH>::new();
         for entry in &*entries {
             let key = keyspace.key(&entry.key);
             keyspace.prefetch_slot(db, &key);

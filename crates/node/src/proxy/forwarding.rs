@@ -300,7 +300,7 @@ impl<'w> Forwarder<'w> {
         // The previous round has been answered, so a change of link reorders nothing.
         let shared =
             if session.window.pipeline.may_write() { Sharing::Writers } else { Sharing::Readers };
-        let sent: SmallVec<[_; 4]> = segments
+        let sent: SmallVec<_, 4> = segments
             .iter()
             .map(|segment| {
                 let is_shared = !session.window.needs_own_link && !is_large(segment);

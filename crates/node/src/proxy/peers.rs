@@ -43,7 +43,7 @@ fn upstream_for(map: &SlotMap, id: NodeId) -> Upstream {
 pub(super) fn reader_for(node: &Node, map: &SlotMap, master: NodeId, client_id: u64) -> NodeId {
     let live = node.live.load();
     let Some(shard) = map.topology().shard_of(master) else { return master };
-    let mut ranked: SmallVec<[_; 4]> = readable_replicas(node, map, shard)
+    let mut ranked: SmallVec<_, 4> = readable_replicas(node, map, shard)
         .map(|replica| {
             ((map.me() != Some(replica.id), replica.zone != live.settings.zone), replica.id)
         })

@@ -79,7 +79,7 @@ impl Output {
             stream.try_write(&self.tail[self.written..])?
         } else {
             let parts = self.parts.iter().map(Part::bytes).chain([&self.tail[..]]);
-            let mut slices: SmallVec<[IoSlice<'_>; 8]> = parts.map(IoSlice::new).collect();
+            let mut slices: SmallVec<IoSlice<'_>, 8> = parts.map(IoSlice::new).collect();
             slices[0].advance(self.written);
             stream.try_write_vectored(&slices)?
         };

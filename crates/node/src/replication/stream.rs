@@ -400,7 +400,7 @@ async fn apply_alone(worker: &Rc<Worker>, unit: &Unit<'_>) -> Result<(), ApplyEr
         }
         return Ok(());
     }
-    let commands: SmallVec<[(DbIndex, Args<'_>); 4]> =
+    let commands: SmallVec<(DbIndex, Args<'_>), 4> =
         unit.commands().map(|(db, args)| (DbIndex(db), args)).collect();
     ApplyError::check(node, &commands)?;
     let mut applier = Applier::new(worker);

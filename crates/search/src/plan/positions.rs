@@ -6,7 +6,7 @@ use super::cursor::Cursor;
 
 /// The term positions of one query node. Stored inline: they are collected per document and are
 /// nearly always few.
-pub(super) type Positions = SmallVec<[u32; 8]>;
+pub(super) type Positions = SmallVec<u32, 8>;
 
 /// Which of a pattern's terms in a document count for its positions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -22,7 +22,7 @@ fn all_positions<'c>(
     cursors: impl Iterator<Item = &'c Cursor<'c>>,
     doc: u32,
     terms: PatternTerms,
-) -> SmallVec<[Positions; 4]> {
+) -> SmallVec<Positions, 4> {
     let mut all = SmallVec::new();
     for cursor in cursors {
         let mut out = Positions::new();
@@ -49,7 +49,7 @@ pub(super) fn within_slop(cursors: &[Cursor<'_>], doc: u32, slop: u32, in_order:
 /// Whether the terms occur in order, with at most `slop` intervening words in total.
 fn ordered_match(positions: &[Positions], slop: u32) -> bool {
     let Some((first, others)) = positions.split_first() else { return false };
-    let mut next = SmallVec::<[usize; 4]>::from_elem(0, others.len());
+    let mut next = SmallVec::<usize, 4>::from_iter(std::iter::repeat_n(0, others.len()));
     'start: for &start in first {
         let mut last = start;
         let mut gap = 0;
@@ -72,7 +72,7 @@ fn ordered_match(positions: &[Positions], slop: u32) -> bool {
 
 /// Whether the terms occur in any order, with at most `slop` intervening words.
 fn unordered_match(positions: &[Positions], slop: u32) -> bool {
-    let mut next = SmallVec::<[usize; 4]>::from_elem(0, positions.len());
+    let mut next = SmallVec::<usize, 4>::from_iter(std::iter::repeat_n(0, positions.len()));
     if positions.is_empty() {
         return false;
     }
@@ -138,19 +138,19 @@ fn min_gap(a: &[u32], b: &[u32]) -> u32 {
 
 #[cfg(test)]
 mod tests {
-    use smallvec::smallvec;
 
     use super::*;
 
     #[test]
     fn proximity_checks_respect_slop() {
-        let positions = [smallvec![1, 5, 9], smallvec![2, 7], smallvec![8, 11]];
+        let positions =
+            [SmallVec::from([1, 5, 9]), SmallVec::from([2, 7]), SmallVec::from([8, 11])];
         for (slop, in_order, together) in [(0, false, true), (1, true, true), (2, true, true)] {
             assert_eq!(ordered_match(&positions, slop), in_order, "{slop}");
             assert_eq!(unordered_match(&positions, slop), together, "{slop}");
         }
-        assert!(!ordered_match(&[smallvec![5], smallvec![5]], 9));
-        assert!(!unordered_match(&[smallvec![1], smallvec![9]], 6));
-        assert!(unordered_match(&[smallvec![1], smallvec![9]], 7));
+        assert!(!ordered_match(&[SmallVec::from([5]), SmallVec::from([5])], 9));
+        assert!(!unordered_match(&[SmallVec::from([1]), SmallVec::from([9])], 6));
+        assert!(unordered_match(&[SmallVec::from([1]), SmallVec::from([9])], 7));
     }
 }

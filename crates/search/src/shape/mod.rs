@@ -11,7 +11,7 @@ mod wkt;
 
 use rstar::primitives::{GeomWithData, Rectangle};
 use rstar::{Envelope, RTree};
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 pub(crate) use field::{ShapeField, ShapeSearch};
 pub use surface::Surface;
@@ -57,7 +57,7 @@ impl Relation {
 
 /// The ring and vertex index of an edge's start.
 type EdgeAt = (usize, usize);
-type Edges = SmallVec<[EdgeAt; 8]>;
+type Edges = SmallVec<EdgeAt, 8>;
 type EdgeBox = GeomWithData<Rectangle<Point>, EdgeAt>;
 
 /// A point, or a polygon with its holes.
@@ -222,8 +222,8 @@ impl Shape {
         for at in self.edges().filter(|(_, vertex)| may_touch || *vertex == 0) {
             let edge = self.edge(at);
             // A ring stays on one side until it touches the other border.
-            let (mut cuts, mut may_change): (SmallVec<[Point; 4]>, _) =
-                (smallvec![edge.0, edge.1], at.1 == 0);
+            let (mut cuts, mut may_change): (SmallVec<Point, 4>, _) =
+                (SmallVec::from([edge.0, edge.1]), at.1 == 0);
             let near = if may_touch { other.edges_near(edge) } else { Edges::new() };
             for near in near.into_iter().map(|near| other.edge(near)) {
                 if surface.cross(edge, near) {

@@ -127,7 +127,7 @@ impl Postings {
     /// Adds a posting for a document not yet in the list. Returns the change in heap bytes.
     pub(crate) fn insert(&mut self, posting: Posting, positions: &[u32]) -> isize {
         self.len += 1;
-        let mut encoded = SmallVec::<[u8; 32]>::new();
+        let mut encoded = SmallVec::<u8, 32>::new();
         let mut last = 0;
         for &position in positions {
             write_varint(&mut encoded, u64::from(position - last));

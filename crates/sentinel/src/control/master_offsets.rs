@@ -27,7 +27,7 @@ pub(super) fn read(dir: &Path) -> MasterOffsets {
 
 /// Replaces the stored offsets.
 pub(super) fn write(dir: &Path, offsets: &MasterOffsets) -> io::Result<()> {
-    let body = postcard::to_stdvec(offsets).map_err(io::Error::other)?;
+    let body = postcard::to_vec(offsets).map_err(io::Error::other)?;
     disk::replace_unsynced(dir, FILE, &disk::seal(MAGIC, &body))
 }
 

@@ -104,7 +104,7 @@ fn run_writer(dir: &Path, queue: &Receiver<Job>, control: &Control, failure: &Fa
 }
 
 fn encode(revoked: &Map) -> io::Result<Vec<u8>> {
-    let body = postcard::to_stdvec(revoked).map_err(io::Error::other)?;
+    let body = postcard::to_vec(revoked).map_err(io::Error::other)?;
     Ok(disk::seal(MAGIC, &body))
 }
 

@@ -28,7 +28,7 @@ pub(super) fn read(dir: &Path) -> io::Result<Ledger> {
 
 /// Durably replaces the ledger.
 pub(super) fn write(dir: &Path, ledger: &Ledger) -> io::Result<()> {
-    let body = postcard::to_stdvec(ledger).map_err(io::Error::other)?;
+    let body = postcard::to_vec(ledger).map_err(io::Error::other)?;
     disk::replace(dir, FILE, &disk::seal(MAGIC, &body))
 }
 

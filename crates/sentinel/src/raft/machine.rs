@@ -167,7 +167,7 @@ impl State {
 
 impl StoredSnapshot {
     fn encode(&self) -> io::Result<Vec<u8>> {
-        let head = postcard::to_stdvec(&self.meta).map_err(io::Error::other)?;
+        let head = postcard::to_vec(&self.meta).map_err(io::Error::other)?;
         let mut body = (head.len() as u32).to_le_bytes().to_vec();
         body.extend_from_slice(&head);
         body.extend_from_slice(&self.topology);

@@ -33,34 +33,33 @@ const TAG_HISTORY: u8 = 3;
 
 /// Encodes a topology and the cluster history.
 pub(super) fn encode(topology: &Topology, history: &ClusterHistory) -> io::Result<Vec<u8>> {
-    let mut bytes = postcard::to_stdvec(topology).map_err(io::Error::other)?;
+    let mut bytes = postcard::to_vec(topology).map_err(io::Error::other)?;
     let section =
-        postcard::to_stdvec(&(TAG_UNMANAGED, &topology.unmanaged)).map_err(io::Error::other)?;
+        postcard::to_vec(&(TAG_UNMANAGED, &topology.unmanaged)).map_err(io::Error::other)?;
     bytes.extend(section);
     if topology.indexes.version > 0 {
-        let section = postcard::to_stdvec(&(TAG_INDEXES, &topology.indexes));
+        let section = postcard::to_vec(&(TAG_INDEXES, &topology.indexes));
         bytes.extend(section.map_err(io::Error::other)?);
     }
     if topology.features_used != Features::NONE {
         let section = (TAG_FEATURES, topology.features_used, &topology.moves.open);
-        bytes.extend(postcard::to_stdvec(&section).map_err(io::Error::other)?);
+        bytes.extend(postcard::to_vec(&section).map_err(io::Error::other)?);
     }
     if topology.auth_keys.version > 0 {
         let section = (TAG_AUTH_KEYS, &topology.auth_keys);
-        bytes.extend(postcard::to_stdvec(&section).map_err(io::Error::other)?);
+        bytes.extend(postcard::to_vec(&section).map_err(io::Error::other)?);
     }
     if topology.regions.version > 0 {
-        bytes.extend(
-            postcard::to_stdvec(&(TAG_REGIONS, &topology.regions)).map_err(io::Error::other)?,
-        );
+        bytes
+            .extend(postcard::to_vec(&(TAG_REGIONS, &topology.regions)).map_err(io::Error::other)?);
     }
     let reporters = topology.nodes.values().filter(|node| node.safety.version > 0);
     let reports: Vec<_> = reporters.map(|node| (node.id, node.safety)).collect();
     if !reports.is_empty() {
-        bytes.extend(postcard::to_stdvec(&(TAG_SAFETY, reports)).map_err(io::Error::other)?);
+        bytes.extend(postcard::to_vec(&(TAG_SAFETY, reports)).map_err(io::Error::other)?);
     }
     if let Sharing::Separate(states) = &topology.sharing {
-        bytes.extend(postcard::to_stdvec(&(TAG_DEPLOYMENTS, states)).map_err(io::Error::other)?);
+        bytes.extend(postcard::to_vec(&(TAG_DEPLOYMENTS, states)).map_err(io::Error::other)?);
     }
     bytes.push(TAG_HISTORY);
     bytes.extend(history.encode()?);
@@ -133,14 +132,14 @@ mod tests {
         history.add(3, vec![ClusterEvent::new(EventKind::Silent, "somebody")]);
         let bytes = encode(&topology, &history).unwrap();
         assert_eq!(decode(&bytes).unwrap(), (topology.clone(), Some(history.clone())));
-        let before = postcard::to_stdvec(&topology).unwrap();
+        let before = postcard::to_vec(&topology).unwrap();
         assert!(
             bytes.starts_with(&before),
             "a version that knows no released groups reads the rest"
         );
         let without = Topology { unmanaged: Default::default(), ..topology.clone() };
         assert_eq!(decode(&before).unwrap(), (without, None));
-        let unmanaged = postcard::to_stdvec(&(TAG_UNMANAGED, &topology.unmanaged)).unwrap();
+        let unmanaged = postcard::to_vec(&(TAG_UNMANAGED, &topology.unmanaged)).unwrap();
         let no_history = [&before[..], &unmanaged].concat();
         assert_eq!(decode(&no_history).unwrap(), (topology.clone(), None));
         assert!(decode(&bytes[..bytes.len() - 1]).is_err(), "truncated");
@@ -199,7 +198,7 @@ mod tests {
             (20, Entry::Claim { group: String::new() }),
             (21, Entry::Release { group: String::new(), epoch: Default::default() }),
         ] {
-            assert_eq!(postcard::to_stdvec(&entry).unwrap()[0], number, "{entry:?}");
+            assert_eq!(postcard::to_vec(&entry).unwrap()[0], number, "{entry:?}");
         }
     }
 }

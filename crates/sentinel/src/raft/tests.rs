@@ -38,7 +38,7 @@ async fn the_storage_passes_openrafts_suite() {
 fn append(wal: &mut Wal, index: u64) {
     let id = LogIdOf::<TypeConfig>::new(LeaderId::new(1, 7).to_committed(), index);
     let entry: EntryOf<TypeConfig> = openraft::Entry { log_id: id, payload: EntryPayload::Blank };
-    let payload = postcard::to_stdvec(&entry).unwrap();
+    let payload = postcard::to_vec(&entry).unwrap();
     wal.append(&[Record { kind: Kind::Entry, index, payload }]).unwrap();
 }
 
@@ -78,7 +78,7 @@ async fn batch_size_is_limited() {
         let id = LogIdOf::<TypeConfig>::new(LeaderId::new(1, 7).to_committed(), index as u64);
         let entry: EntryOf<TypeConfig> =
             openraft::Entry { log_id: id, payload: EntryPayload::Normal(proposal) };
-        let payload = postcard::to_stdvec(&entry).unwrap();
+        let payload = postcard::to_vec(&entry).unwrap();
         wal.append(&[Record { kind: Kind::Entry, index: index as u64, payload }]).unwrap();
     }
     wal.sync().unwrap();

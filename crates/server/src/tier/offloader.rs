@@ -258,7 +258,7 @@ impl Offloader<'_> {
         {
             return Ok(0);
         }
-        let key = SmallVec::<[u8; 64]>::from_slice(key.key);
+        let key = SmallVec::<u8, 64>::from(key.key);
         db.offload(&node.keyspace.key(&key))
     }
 

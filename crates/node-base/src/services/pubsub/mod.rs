@@ -45,7 +45,7 @@ const LOCK_SHARDS: usize = 64;
 
 /// Subscriber counts per worker for one channel or pattern.
 #[derive(Debug, Default)]
-pub struct WorkerCounts(SmallVec<[(u16, u32); 2]>);
+pub struct WorkerCounts(SmallVec<(u16, u32), 2>);
 
 impl WorkerCounts {
     fn add(&mut self, worker: u16) {

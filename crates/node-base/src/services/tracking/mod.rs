@@ -93,7 +93,7 @@ impl TrackingState {
 struct Change {
     /// The ID of the client that made them; 0 for none or several.
     actor: u64,
-    databases: SmallVec<[DbIndex; 2]>,
+    databases: SmallVec<DbIndex, 2>,
 }
 
 type ChangedKeys = BTreeMap<Box<[u8]>, Change>;

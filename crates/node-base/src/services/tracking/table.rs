@@ -15,7 +15,7 @@ const PRUNE_THRESHOLD: usize = 32;
 const KEY_OVERHEAD_BYTES: usize = 64;
 
 /// IDs of the clients that have read a key.
-pub(super) type Readers = SmallVec<[u64; 2]>;
+pub(super) type Readers = SmallVec<u64, 2>;
 
 type Keys = HashMap<Box<[u8]>, Readers>;
 type Shard = HashMap<Slot, Keys>;
@@ -94,7 +94,7 @@ impl Table {
             }
             readers.push(reader);
         } else {
-            keys.insert(key.into(), Readers::from_slice(&[reader]));
+            keys.insert(key.into(), Readers::from([reader]));
             self.keys.fetch_add(1, Ordering::Relaxed);
             self.name_bytes.fetch_add(key.len(), Ordering::Relaxed);
         }

@@ -90,7 +90,7 @@ impl LocalAuthority {
         let index = next.version + 1;
         apply(&mut next, index, entry)?;
         if next != *topology {
-            let bytes = postcard::to_allocvec(&next).map_err(std::io::Error::other)?;
+            let bytes = postcard::to_vec(&next).map_err(std::io::Error::other)?;
             key_store().replace(&self.path, &bytes)?;
             *topology = next;
         }

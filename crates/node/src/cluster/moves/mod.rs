@@ -533,7 +533,7 @@ fn same_slot_batch<'u>(
     node: &Node,
     units: &Units<'u>,
     from: usize,
-) -> SmallVec<[SingleKeyCommand<'u>; PREFETCH_GROUP]> {
+) -> SmallVec<SingleKeyCommand<'u>, PREFETCH_GROUP> {
     let simple = |unit: Unit<'u>| match unit.len() {
         1 if !unit.has_attachments => unit
             .commands()
@@ -550,7 +550,7 @@ fn same_slot_batch<'u>(
 
 /// Executes one command, or one transaction.
 async fn execute_unit(applier: &mut Applier<'_>, unit: &Unit<'_>) -> anyhow::Result<()> {
-    let commands: SmallVec<[(DbIndex, Args<'_>); 4]> =
+    let commands: SmallVec<(DbIndex, Args<'_>), 4> =
         unit.commands().map(|(db, args)| (DbIndex(db), args)).collect();
     let attachments =
         if unit.has_attachments { Node::known_attachments(unit.bytes()) } else { Vec::new() };

@@ -169,7 +169,7 @@ impl UnitBatch {
             [] => {}
             [key] => self.slots.push(key.slot),
             keys => {
-                let mut slots: smallvec::SmallVec<[Slot; 32]> =
+                let mut slots: smallvec::SmallVec<Slot, 32> =
                     keys.iter().map(|key| key.slot).collect();
                 slots.sort_unstable();
                 slots.dedup();

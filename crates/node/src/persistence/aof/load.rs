@@ -522,7 +522,7 @@ async fn replay(
             }
             if !batches.try_queue(&unit) {
                 batches.finish(ignore).await.map_err(batch_error)?;
-                let commands: SmallVec<[(DbIndex, Args<'_>); 4]> =
+                let commands: SmallVec<(DbIndex, Args<'_>), 4> =
                     unit.commands().map(|(db, args)| (DbIndex(db), args)).collect();
                 check_commands_known(&worker.node, &commands, name)?;
                 replay_alone(&worker, &commands).await.map_err(|error| apply_error(at, error))?;
