@@ -372,7 +372,7 @@ impl Rotation<'_> {
 
     fn user_field(&self, client: &mut Client, name: &str) -> Result<Vec<String>, ClientError> {
         let user = client.call(&["ACL", "GETUSER", self.name])?;
-        let mut pairs = user.as_array().unwrap_or_default().chunks_exact(2);
+        let mut pairs = user.as_array().unwrap_or_default().as_chunks::<2>().0.iter();
         let field = pairs.find(|pair| pair[0].as_str() == Some(name));
         let all = field.and_then(|pair| pair[1].as_array()).unwrap_or_default();
         Ok(all.iter().filter_map(|one| one.as_str().map(str::to_owned)).collect())

@@ -33,7 +33,7 @@ impl Key {
     /// constant-time.
     pub(crate) fn verify_any(&self, message: &[u8], tags: &[u8]) -> bool {
         let key = hmac::Key::new(hmac::HMAC_SHA256, &self.0);
-        tags.chunks_exact(KEY_BYTES).any(|tag| hmac::verify(&key, message, tag).is_ok())
+        tags.as_chunks::<KEY_BYTES>().0.iter().any(|tag| hmac::verify(&key, message, tag).is_ok())
     }
 
     pub(crate) fn to_hex(self) -> String {

@@ -30,7 +30,7 @@ impl Field for Vec<SavePoint> {
         if !words.len().is_multiple_of(2) {
             return Err(BadValue::other("Invalid save parameters"));
         }
-        for pair in words.chunks_exact(2) {
+        for pair in words.as_chunks::<2>().0 {
             let number = |word: &String| word.parse::<u64>().ok();
             match (number(&pair[0]), number(&pair[1])) {
                 (Some(seconds), Some(changes)) if seconds >= 1 => {
@@ -80,7 +80,7 @@ impl Field for BufferLimits {
             ));
         }
         let mut limits = *self;
-        for group in words.chunks_exact(4) {
+        for group in words.as_chunks::<4>().0 {
             let class = match group[0].to_ascii_lowercase().as_str() {
                 "normal" => &mut limits.normal,
                 "replica" | "slave" => &mut limits.replica,

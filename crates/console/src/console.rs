@@ -215,7 +215,7 @@ impl Shared {
         };
         let field = |master: &Value, name: &str| {
             let words = master.as_array().unwrap_or_default();
-            let mut pairs = words.chunks_exact(2);
+            let mut pairs = words.as_chunks::<2>().0.iter();
             pairs.find(|pair| pair[0].as_str() == Some(name))?[1].as_str().map(str::to_owned)
         };
         let address = |master: &Value| {

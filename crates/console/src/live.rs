@@ -291,7 +291,7 @@ pub(crate) fn pairs(value: &Value) -> Vec<(&Value, &Value)> {
         Value::Map(pairs) => pairs.iter().map(|(name, value)| (name, value)).collect(),
         other => {
             let items = other.as_array().unwrap_or_default();
-            items.chunks_exact(2).map(|pair| (&pair[0], &pair[1])).collect()
+            items.as_chunks::<2>().0.iter().map(|pair| (&pair[0], &pair[1])).collect()
         }
     }
 }

@@ -365,7 +365,7 @@ impl Parser<'_> {
         if first >= 0xDC00 {
             return Err(("lone leading surrogate in hex escape", self.at));
         }
-        for expected in [b'\\', b'u'] {
+        for expected in *b"\\u" {
             match self.text.get(self.at) {
                 None => return Err((EOF_STRING, self.at)),
                 Some(byte) if *byte == expected => self.at += 1,

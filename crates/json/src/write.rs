@@ -48,8 +48,8 @@ fn write_value(value: Value<'_>, format: Option<&Format<'_>>, level: usize, out:
         ValueRef::Bool(false) => out.extend_from_slice(b"false"),
         ValueRef::Number(number) => write_number(number, out),
         ValueRef::String(text) => write_quoted(text, out),
-        ValueRef::Array(members) => write_members(members, [b'[', b']'], format, level, out),
-        ValueRef::Object(members) => write_members(members, [b'{', b'}'], format, level, out),
+        ValueRef::Array(members) => write_members(members, *b"[]", format, level, out),
+        ValueRef::Object(members) => write_members(members, *b"{}", format, level, out),
     }
 }
 

@@ -90,7 +90,8 @@ impl Counters {
         if row >= self.databases.load(Ordering::Relaxed) {
             return 0;
         }
-        let shards = self.values.chunks_exact(STRIDE).take(THREADS.load(Ordering::Relaxed));
+        let shards =
+            self.values.as_chunks::<STRIDE>().0.iter().take(THREADS.load(Ordering::Relaxed));
         shards.map(|shard| shard[Self::index(row, counter)].load(Ordering::Relaxed)).sum()
     }
 

@@ -239,7 +239,7 @@ fn errors(info: &Info<'_>, out: &mut Exposition) {
 /// soft seconds.
 fn output_buffer_limits(info: &Info<'_>, out: &mut Exposition) {
     let words: Vec<&str> = info.text("client_output_buffer_limit").split(' ').collect();
-    for class in words.chunks_exact(4) {
+    for class in words.as_chunks::<4>().0 {
         let [name, hard, soft, seconds] = [class[0], class[1], class[2], class[3]];
         for (metric, limit, value) in [
             (&metrics::OUTPUT_LIMIT, "hard", hard),

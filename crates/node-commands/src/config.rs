@@ -114,7 +114,7 @@ async fn set(call: &mut NodeCall<'_>) -> CommandResult {
         return Err(CmdError::WrongArgCount("config|set"));
     }
     let mut pairs: Vec<(&str, &str)> =
-        args.chunks_exact(2).map(|pair| (pair[0].as_str(), pair[1].as_str())).collect();
+        args.as_chunks::<2>().0.iter().map(|pair| (pair[0].as_str(), pair[1].as_str())).collect();
     let affects_loading = |(name, _): &(&str, &str)| {
         DENIED_WHILE_LOADING.iter().any(|denied| denied.eq_ignore_ascii_case(name))
     };

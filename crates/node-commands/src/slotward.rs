@@ -567,7 +567,7 @@ fn settings<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
             return Err(CmdError::text("ERR Shared settings cannot be changed in transactions"));
         } else if call.is_word(2, "set") && args.len() >= 2 && args.len().is_multiple_of(2) {
             shared::change(call.node, call.conn.client.user_and_address(), |settings| {
-                let mut pairs = args.chunks_exact(2);
+                let mut pairs = args.as_chunks::<2>().0.iter();
                 pairs.try_for_each(|pair| settings.set(&pair[0], &pair[1])).map_err(to_error)
             })
             .await?;

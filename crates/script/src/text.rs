@@ -16,7 +16,7 @@ impl Sha {
     pub fn of(text: &[u8]) -> Sha {
         const DIGITS: &[u8; 16] = b"0123456789abcdef";
         let mut hex = [0; 40];
-        for (pair, byte) in hex.chunks_exact_mut(2).zip(Sha1::digest(text)) {
+        for (pair, byte) in hex.as_chunks_mut::<2>().0.iter_mut().zip(Sha1::digest(text)) {
             pair[0] = DIGITS[usize::from(byte >> 4)];
             pair[1] = DIGITS[usize::from(byte & 15)];
         }

@@ -257,8 +257,8 @@ fn worker_count(settings: &Settings) -> usize {
 fn random_seed() -> anyhow::Result<[u64; 4]> {
     let bytes: [u8; 32] = slotward_system::random_bytes()?;
     let mut seed = [0; 4];
-    for (word, bytes) in seed.iter_mut().zip(bytes.chunks_exact(8)) {
-        *word = u64::from_le_bytes(bytes.try_into().expect("chunks of eight bytes"));
+    for (word, bytes) in seed.iter_mut().zip(bytes.as_chunks::<8>().0) {
+        *word = u64::from_le_bytes(*bytes);
     }
     Ok(seed)
 }

@@ -120,7 +120,7 @@ fn hash(window: &[u8]) -> usize {
 
 fn common_prefix(left: &[u8], right: &[u8]) -> usize {
     const CHUNK_BYTES: usize = 256;
-    let chunks = left.chunks_exact(CHUNK_BYTES).zip(right.chunks_exact(CHUNK_BYTES));
+    let chunks = left.as_chunks::<CHUNK_BYTES>().0.iter().zip(right.as_chunks::<CHUNK_BYTES>().0);
     let start = chunks.take_while(|(left, right)| left == right).count() * CHUNK_BYTES;
     let bytes = left[start..].iter().zip(&right[start..]);
     start + bytes.take_while(|(left, right)| left == right).count()

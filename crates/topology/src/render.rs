@@ -80,7 +80,7 @@ fn slots_entry(client: &Viewpoint, node: &Node, reply: &mut Reply) {
     reply.integer(i64::from(client.port(node)));
     reply.bulk(node.id.to_string().as_bytes());
     let ip = ("ip", client.ip(node));
-    let ip = Some(ip).filter(|_| endpoint_type != EndpointType::Ip);
+    let ip = (endpoint_type != EndpointType::Ip).then_some(ip);
     let hostname = Some(("hostname", &**hostname));
     let hostname =
         hostname.filter(|(_, name)| endpoint_type != EndpointType::Hostname && !name.is_empty());

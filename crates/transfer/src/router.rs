@@ -288,6 +288,6 @@ pub(crate) fn checked(reply: Value) -> Result<Value, Error> {
 
 /// Looks up a name in an array of alternating names and values.
 pub(crate) fn lookup<'v>(reply: &'v Value, name: &str) -> Option<&'v Value> {
-    let mut pairs = reply.as_array()?.chunks_exact(2);
+    let mut pairs = reply.as_array()?.as_chunks::<2>().0.iter();
     pairs.find(|pair| pair[0].as_str() == Some(name)).map(|pair| &pair[1])
 }

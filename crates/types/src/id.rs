@@ -47,7 +47,7 @@ macro_rules! hex_id {
                     return Err(InvalidHexId);
                 }
                 let mut bytes = [0; 20];
-                for (byte, pair) in bytes.iter_mut().zip(text.as_bytes().chunks_exact(2)) {
+                for (byte, pair) in bytes.iter_mut().zip(text.as_bytes().as_chunks::<2>().0) {
                     let high = char::from(pair[0]).to_digit(16).ok_or(InvalidHexId)?;
                     let low = char::from(pair[1]).to_digit(16).ok_or(InvalidHexId)?;
                     *byte = (high * 16 + low) as u8;

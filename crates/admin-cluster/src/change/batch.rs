@@ -84,7 +84,7 @@ fn text<'v>(map: &'v Value, name: &str) -> Option<&'v str> {
 }
 
 fn entry<'v>(map: &'v Value, name: &str) -> Option<&'v Value> {
-    let mut pairs = map.as_array()?.chunks_exact(2);
+    let mut pairs = map.as_array()?.as_chunks::<2>().0.iter();
     pairs.find(|pair| pair[0].as_str() == Some(name)).map(|pair| &pair[1])
 }
 

@@ -81,7 +81,9 @@ fn call_settings(client: &mut Client, words: &[&str]) -> anyhow::Result<Settings
         });
         let texts: Vec<String> = texts.collect::<Option<_>>()?;
         let pairs = texts
-            .chunks_exact(2)
+            .as_chunks::<2>()
+            .0
+            .iter()
             .map(|pair| (pair[0].clone(), redacted(&pair[0], &pair[1]).to_owned()));
         Some(SettingsSnapshot { version: *version, settings: pairs.collect() })
     };

@@ -237,7 +237,9 @@ fn printable(key: &[u8]) -> String {
 fn pairs(value: &Value) -> Vec<(&Value, &Value)> {
     match value {
         Value::Map(pairs) => pairs.iter().map(|(name, value)| (name, value)).collect(),
-        Value::Array(words) => words.chunks_exact(2).map(|pair| (&pair[0], &pair[1])).collect(),
+        Value::Array(words) => {
+            words.as_chunks::<2>().0.iter().map(|pair| (&pair[0], &pair[1])).collect()
+        }
         _ => Vec::new(),
     }
 }

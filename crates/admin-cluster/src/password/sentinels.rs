@@ -122,7 +122,7 @@ impl Rotation<'_> {
         let masters = client.call(&["SENTINEL", "MASTERS"])?;
         for master in masters.as_array().unwrap_or_default() {
             let value = |name: &str| {
-                let mut pairs = master.as_array()?.chunks_exact(2);
+                let mut pairs = master.as_array()?.as_chunks::<2>().0.iter();
                 pairs.find(|pair| pair[0].as_str() == Some(name))?[1].as_str()
             };
             let (Some(name), Some(host), Some(port)) = (value("name"), value("ip"), value("port"))

@@ -52,7 +52,7 @@ pub(super) fn ensure_no_other_migration(
 }
 
 fn property<'v>(instance: &'v Value, name: &str) -> &'v str {
-    let mut pairs = instance.as_array().unwrap_or_default().chunks_exact(2);
+    let mut pairs = instance.as_array().unwrap_or_default().as_chunks::<2>().0.iter();
     pairs
         .find(|pair| pair[0].as_str() == Some(name))
         .and_then(|pair| pair[1].as_str())

@@ -79,7 +79,7 @@ pub(super) fn read(client: &mut Client, name: &[u8]) -> anyhow::Result<Vec<Argv>
     };
     // Sorted, so that a new order of the replies does not look like a change.
     let mut rest = BTreeSet::new();
-    for pair in ask(b"FT.SYNDUMP")?.as_array().unwrap_or_default().chunks_exact(2) {
+    for pair in ask(b"FT.SYNDUMP")?.as_array().unwrap_or_default().as_chunks::<2>().0 {
         for group in strings(&pair[1]) {
             rest.insert(vec![b"FT.SYNUPDATE".to_vec(), name.to_vec(), group, word(&pair[0])?]);
         }
@@ -93,7 +93,7 @@ pub(super) fn read(client: &mut Client, name: &[u8]) -> anyhow::Result<Vec<Argv>
 fn create_command(name: &[u8], info: &Value) -> anyhow::Result<Argv> {
     let mut words = vec![b"FT.CREATE".to_vec(), name.to_vec()];
     let definition = entry(info, "index_definition").context("FT.INFO has no index_definition")?;
-    for pair in definition.as_array().unwrap_or_default().chunks_exact(2) {
+    for pair in definition.as_array().unwrap_or_default().as_chunks::<2>().0 {
         let value = &pair[1];
         match pair[0].as_str().unwrap_or_default() {
             "prefixes" if strings(value).is_empty() => {}
@@ -211,7 +211,7 @@ fn keyword(table: &[(&str, &str)], option: &str) -> anyhow::Result<Vec<u8>> {
 }
 
 fn entry<'v>(map: &'v Value, name: &str) -> Option<&'v Value> {
-    Some(&map.as_array()?.chunks_exact(2).find(|pair| pair[0].as_str() == Some(name))?[1])
+    Some(&map.as_array()?.as_chunks::<2>().0.iter().find(|pair| pair[0].as_str() == Some(name))?[1])
 }
 
 fn word(value: &Value) -> anyhow::Result<Vec<u8>> {

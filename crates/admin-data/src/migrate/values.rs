@@ -371,7 +371,9 @@ fn parse(replies: Vec<Reply>, base_ms: i64) -> anyhow::Result<Option<Stored>> {
 
 /// Recomputes each rule's open bucket from the samples.
 fn attach_rules(series: &mut Series, info: &[Reply]) -> Option<()> {
-    let lookup = |name| Some(&info.chunks_exact(2).find(|pair| pair[0].as_str() == Some(name))?[1]);
+    let lookup = |name| {
+        Some(&info.as_chunks::<2>().0.iter().find(|pair| pair[0].as_str() == Some(name))?[1])
+    };
     series.detach();
     series.set_source(lookup("sourceKey")?.as_bytes());
     for (index, rule) in lookup("rules")?.as_array()?.iter().enumerate() {

@@ -189,7 +189,7 @@ impl StreamReplay {
 
 /// The `last-generated-id` in a reply to `XINFO STREAM`.
 fn last_id(info: &Value) -> Option<(u64, u64)> {
-    let mut pairs = info.as_array()?.chunks_exact(2);
+    let mut pairs = info.as_array()?.as_chunks::<2>().0.iter();
     parse_id(pairs.find(|pair| pair[0].as_str() == Some("last-generated-id"))?[1].as_bytes()?)
 }
 

@@ -104,8 +104,8 @@ fn hottest(node: &mut Client) -> Result<Vec<(String, u64)>, ClientError> {
     let fields = fields.unwrap_or_default();
     let at = fields.iter().position(|field| field.as_str() == Some("by-cpu-time-us"));
     let keys = at.and_then(|at| fields.get(at + 1)).and_then(Value::as_array).unwrap_or_default();
-    let pair = |pair: &[Value]| {
+    let pair = |pair: &[Value; 2]| {
         Some((printable(pair[0].as_bytes()?), u64::try_from(pair[1].as_integer()?).ok()?))
     };
-    Ok(keys.chunks_exact(2).filter_map(pair).collect())
+    Ok(keys.as_chunks::<2>().0.iter().filter_map(pair).collect())
 }

@@ -250,7 +250,7 @@ fn pairs(value: &Value) -> Vec<(&Value, &Value)> {
     match value {
         Value::Map(pairs) => pairs.iter().map(|(key, value)| (key, value)).collect(),
         other => {
-            let items = other.as_array().unwrap_or_default().chunks_exact(2);
+            let items = other.as_array().unwrap_or_default().as_chunks::<2>().0.iter();
             items.map(|pair| (&pair[0], &pair[1])).collect()
         }
     }

@@ -128,7 +128,7 @@ async fn check_memory_limit(
         return Ok(());
     };
     let mut change = LimitChange::default();
-    for pair in pairs.chunks_exact(2) {
+    for pair in pairs.as_chunks::<2>().0 {
         change.set(&String::from_utf8_lossy(&pair[0]), str::from_utf8(&pair[1]).ok());
     }
     if change.is_empty() {

@@ -327,7 +327,7 @@ impl ValueReader<'_> {
 
     /// Returns hash fields with their values and TTLs.
     async fn fields(&self, items: &Value) -> Result<Json, ApiError> {
-        let pairs = items.as_array().unwrap_or_default().chunks_exact(2);
+        let pairs = items.as_array().unwrap_or_default().as_chunks::<2>().0.iter();
         let names: Vec<&[u8]> = pairs.clone().filter_map(|pair| pair[0].as_bytes()).collect();
         let number = names.len().to_string();
         let mut words = vec![&b"HPTTL"[..], self.key, b"FIELDS", number.as_bytes()];
@@ -350,7 +350,7 @@ fn pairs(result: &Value) -> Vec<Json> {
     if items.first().is_some_and(|item| item.as_array().is_some()) {
         return items.iter().map(reply).collect();
     }
-    items.chunks_exact(2).map(|pair| json!([reply(&pair[0]), reply(&pair[1])])).collect()
+    items.as_chunks::<2>().0.iter().map(|pair| json!([reply(&pair[0]), reply(&pair[1])])).collect()
 }
 
 /// An entry of a stream: its id, and pairs of fields and values.

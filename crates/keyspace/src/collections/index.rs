@@ -301,7 +301,7 @@ mod tests {
         if step / 6000 % 2 == 1 || step.is_multiple_of(5) {
             assert_eq!(index.remove(hash, &field), model.remove(&field).is_some());
         } else if step % 5 == 1 {
-            let at = Some(UnixMillis(step as i64 % 100)).filter(|_| !step.is_multiple_of(3));
+            let at = (!step.is_multiple_of(3)).then_some(UnixMillis(step as i64 % 100));
             index.set_expiry(&field, at);
             model.entry(field).and_modify(|entry| entry.1 = at);
         } else {

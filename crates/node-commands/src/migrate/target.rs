@@ -75,7 +75,7 @@ impl Target {
         replies: usize,
     ) -> Result<Vec<Value>, CmdError> {
         // Cached sockets belong to the runtimes of the workers.
-        let cache = Some(&node.network.cached_sockets).filter(|_| !self.blocking);
+        let cache = (!self.blocking).then_some(&node.network.cached_sockets);
         let mut cached = cache.and_then(|cache| cache.take(purpose, &self.host, self.port));
         loop {
             let was_cached = cached.is_some();

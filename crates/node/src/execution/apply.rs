@@ -358,7 +358,7 @@ impl<'w> Applier<'w> {
 
     /// Prefetches the keys of the next few units, and returns the number of those units.
     fn prefetch_units(&self, batch: &UnitBatch, units: &mut impl Iterator<Item = usize>) -> usize {
-        let mut keys = SmallVec::<_, 2 * PREFETCH_GROUP>::new();
+        let mut keys = SmallVec::<_, { 2 * PREFETCH_GROUP }>::new();
         let mut count = 0;
         while keys.len() < PREFETCH_GROUP
             && let Some(unit) = units.next()

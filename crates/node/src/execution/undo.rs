@@ -84,8 +84,7 @@ impl UndoLog {
         }
         let allocated = thread_allocated_bytes();
         let Some(state) = db.save(&key, VALUE_BYTES_MAX) else { return false };
-        let copy =
-            SavedCopy { hash: key.hash, db: db.index(), name: SmallVec::from(name), state };
+        let copy = SavedCopy { hash: key.hash, db: db.index(), name: SmallVec::from(name), state };
         self.keys.insert_unique(key.hash, copy, |copy| copy.hash);
         self.bytes_left -= thread_allocated_bytes() - allocated;
         true

@@ -47,7 +47,7 @@ impl<'a> Header<'a> {
             db.format(self.db.0),
             flags.format(self.flags),
         ];
-        let mut args = SmallVec::from_buf(words.map(str::as_bytes));
+        let mut args = SmallVec::<_, 8>::from(words.map(str::as_bytes));
         let mut reader_id = itoa::Buffer::new();
         if let Some(reader) = self.reader {
             args.push(reader_id.format(reader.id()).as_bytes());

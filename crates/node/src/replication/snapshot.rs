@@ -178,7 +178,7 @@ impl ReplicaSinks {
 /// A random 40-character EOF marker, with a negligible chance of occurring in the data.
 pub(super) fn new_eof_mark() -> [u8; 40] {
     let mut mark = [0; 40];
-    for (pair, byte) in mark.chunks_exact_mut(2).zip(random_bytes::<20>()) {
+    for (pair, byte) in mark.as_chunks_mut::<2>().0.iter_mut().zip(random_bytes::<20>()) {
         pair.copy_from_slice(format!("{byte:02x}").as_bytes());
     }
     mark

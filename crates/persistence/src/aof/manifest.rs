@@ -161,7 +161,8 @@ impl Manifest {
             return Err(INVALID);
         }
         let value = |key: &str| {
-            let pair = words.chunks_exact(2).rfind(|pair| pair[0].eq_ignore_ascii_case(key));
+            let pair =
+                words.as_chunks::<2>().0.iter().rfind(|pair| pair[0].eq_ignore_ascii_case(key));
             pair.map(|pair| pair[1].as_str())
         };
         let name = value("file").filter(|name| !name.is_empty()).ok_or(INVALID)?.to_owned();

@@ -242,7 +242,7 @@ mod tests {
     fn f16_kernels_agree_across_cpus() {
         let finite: Vec<Half> =
             (0..=u16::MAX).map(Half).filter(|half| half.get().is_finite()).collect();
-        for pair in finite.chunks_exact(2 * 75) {
+        for pair in finite.as_chunks::<{ 2 * 75 }>().0 {
             let (a, b) = pair.split_at(75);
             assert_eq!(Half::dot(a, b), f64::from(sums::products(a, b)));
             assert_eq!(Half::square(a, b), f64::from(sums::squares(a, b)));

@@ -54,7 +54,7 @@ pub(super) fn entries(reply: &Value) -> Vec<Vec<(String, String)>> {
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let fields = |entry: &Value| {
         let words = entry.as_array().unwrap_or_default();
-        words.chunks_exact(2).map(|pair| (text(&pair[0]), text(&pair[1]))).collect()
+        words.as_chunks::<2>().0.iter().map(|pair| (text(&pair[0]), text(&pair[1]))).collect()
     };
     reply.as_array().unwrap_or_default().iter().map(fields).collect()
 }

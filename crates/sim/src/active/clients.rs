@@ -154,7 +154,7 @@ impl Transaction<'_> {
     pub(super) fn expire_member(&mut self, name: Name) {
         let is_last = self.data().count(&self.key, 2) == 1;
         self.has_expired = is_last;
-        self.delete_tentatively(Some(name).filter(|_| !is_last), Action::Expire);
+        self.delete_tentatively((!is_last).then_some(name), Action::Expire);
     }
 
     pub(super) fn assign(&mut self, name: Name, number: f64, precedence: Precedence) {
