@@ -126,16 +126,13 @@ pub(crate) fn disable_thread_cache() {
     result.expect("a thread can disable its cache");
 }
 
-/// The result of `experimental.utilization.query`.
+/// The result of `experimental.utilization.batch_query` for one pointer.
 #[repr(C)]
 #[derive(Default)]
 struct Utilization {
-    /// Address of the slab that the next allocation of this size comes from.
-    current_slab: usize,
     free_blocks: usize,
     blocks: usize,
     slab_bytes: usize,
-    bin_totals: [usize; 2],
 }
 
 /// Resolves a control's name, which has `N` components.
@@ -172,7 +169,7 @@ unsafe fn query<T: Default>(control: &[usize], mut memory: NonNull<u8>) -> Optio
 /// `memory` must be a live jemalloc allocation.
 pub(crate) unsafe fn prepare_move(memory: NonNull<u8>) -> bool {
     static UTILIZATION: LazyLock<[usize; 3]> =
-        LazyLock::new(|| control(b"experimental.utilization.query\0"));
+        LazyLock::new(|| control(b"experimental.utilization.batch_query\0"));
     static ARENA_OF: LazyLock<[usize; 2]> = LazyLock::new(|| control(b"arenas.lookup\0"));
     thread_local! {
         static ARENA: Cell<Option<c_uint>> = const { Cell::new(None) };
@@ -180,8 +177,8 @@ pub(crate) unsafe fn prepare_move(memory: NonNull<u8>) -> bool {
     // SAFETY: guaranteed by the caller; each control is used with its documented type.
     unsafe {
         let Some(slab) = query::<Utilization>(&*UTILIZATION, memory) else { return false };
-        let is_current = memory.addr().get().wrapping_sub(slab.current_slab) < slab.slab_bytes;
-        if is_current || !is_sparse(slab.free_blocks, slab.blocks) {
+        // jemalloc does not say which slab it is filling. A block of that one just stays in it.
+        if !is_sparse(slab.free_blocks, slab.blocks) {
             return false;
         }
         let Some(arena) = query::<c_uint>(&*ARENA_OF, memory) else { return false };
