@@ -16,7 +16,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::node::Node;
 use crate::persistence::snapshot::{PreparedSnapshot, Snapshot};
-use crate::replication::copy::{Outbox, QUEUED_CHUNKS_MAX, spool_file};
+use crate::replication::copy::{CHUNK_BYTES, Outbox, QUEUED_CHUNKS_MAX, spool_file};
 use crate::state::full_syncs::{
     Chunk, FullSyncs, RdbBody, RdbFile, StartedSnapshot, WaitingReplica,
 };
@@ -216,7 +216,12 @@ impl ReplicaSinks {
             if let Some(file) = &file {
                 file.append(&chunk)?;
             }
-            outbox.push(chunk)?;
+            // One step of the scan can yield megabytes, and the queues count chunks, not bytes.
+            if chunk.len() > 2 * CHUNK_BYTES {
+                chunk.chunks(CHUNK_BYTES).try_for_each(|part| outbox.push(part.to_vec()))?;
+            } else {
+                outbox.push(chunk)?;
+            }
             self.spools.retain(|spool| !spool.is_closed());
             if outbox.receivers().is_empty() && self.spools.is_empty() {
                 return Err(io::Error::other("no replica is left"));
