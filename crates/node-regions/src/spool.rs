@@ -10,7 +10,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use slotward_encryption::SpoolFile;
 use slotward_node::Node;
-use slotward_node::replication::spool_file;
+use slotward_node::persistence::spool::spool_file;
 use slotward_regions::frame::{self, Codec};
 use slotward_tasks::spawn_blocking;
 

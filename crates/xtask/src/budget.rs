@@ -19,12 +19,12 @@ const BUDGETS: &[Budget] = &[
     Budget {
         command: "make up",
         selection: &["-p", "slotward", "--edges", "normal,build"],
-        crates_max: 394,
+        crates_max: 383,
     },
     Budget {
         command: "make test-all",
         selection: &["--workspace", "--edges", "normal,build,dev"],
-        crates_max: 491,
+        crates_max: 481,
     },
 ];
 

@@ -10,3 +10,4 @@ pub(crate) mod parts;
 pub mod rollback;
 pub mod saves;
 pub(crate) mod snapshot;
+pub mod spool;

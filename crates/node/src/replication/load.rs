@@ -17,7 +17,7 @@ use crate::node::capacity::CapacityError;
 use crate::node::live::LiveSettings;
 use crate::persistence::load::{self, ExpiredKeyPolicy, LoadError, RdbMetadata, STREAM_DB_AUX};
 use crate::persistence::parts::LoadedParts;
-use crate::replication::spool_file;
+use crate::persistence::spool::spool_file;
 
 /// Number of loader threads. Few, because the old data is still being served.
 const THREADS: usize = 2;

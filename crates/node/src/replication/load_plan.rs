@@ -4,7 +4,7 @@ use slotward_keyspace::DbIndex;
 
 use crate::node::Node;
 use crate::persistence::load::swap_ceiling;
-use crate::replication::copy::free_disk_bytes;
+use crate::persistence::spool::free_disk_bytes;
 
 /// What happens to the old data while the new data load.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -40,7 +40,6 @@ use crate::state::aof::Phase;
 use crate::state::master_link::ReplicationTarget;
 use crate::state::replication::{Replication, SlotOffsets};
 
-pub use copy::spool_file;
 pub use drain::{cancel_drain, drain_around_script, drain_for_shutdown, report_lag};
 pub use info::{info, role};
 

@@ -197,7 +197,7 @@ impl Session {
                     return self.close_gracefully().await;
                 }
                 self.go_online(transfer.sent_offset(), true);
-                self.catch_up(transfer).await?
+                self.send_backlog(transfer).await?
             }
         };
         self.stream(reader).await
@@ -215,7 +215,7 @@ impl Session {
         self.go_online(reader.position(), false);
         if self.replica.peer.is_copy_only {
             let transfer = Transfer::start(self, reader)?;
-            return self.catch_up(transfer).await;
+            return self.send_backlog(transfer).await;
         }
         Ok(reader)
     }

@@ -16,7 +16,8 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::node::Node;
 use crate::persistence::snapshot::{PreparedSnapshot, Snapshot};
-use crate::replication::copy::{CHUNK_BYTES, Outbox, QUEUED_CHUNKS_MAX, spool_file};
+use crate::persistence::spool::spool_file;
+use crate::replication::copy::{CHUNK_BYTES, Outbox, QUEUED_CHUNKS_MAX};
 use crate::state::full_syncs::{
     Chunk, FullSyncs, RdbBody, RdbFile, StartedSnapshot, WaitingReplica,
 };

@@ -16,7 +16,7 @@ const ENTRIES_PER_LOCK: usize = 1024;
 pub struct Measured {
     /// Their number.
     pub keys: u64,
-    /// The memory that they take, or would without a tier.
+    /// The size of their keys and values.
     pub bytes: u64,
 }
 

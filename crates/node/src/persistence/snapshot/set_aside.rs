@@ -11,7 +11,7 @@ use slotward_rdb::Writer;
 
 use super::Sink;
 use crate::node::Node;
-use crate::replication::copy::Spool;
+use crate::persistence::spool::Spool;
 
 /// Encoded entries that are yet to be added to the output.
 pub(super) struct SetAside {

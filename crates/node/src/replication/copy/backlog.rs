@@ -16,9 +16,9 @@ use slotward_replication::{LogReader, ReaderLost};
 use slotward_types::ReplOffset;
 use tokio::sync::mpsc;
 
-use super::spool::Spool;
 use super::{CHUNK_BYTES, QUEUED_CHUNKS_MAX};
 use crate::node::Node;
+use crate::persistence::spool::Spool;
 
 /// Changes up to this size, and half of a replica's window, wait in memory even if there is a disk.
 const MEMORY_BYTES_MAX: u64 = 8 << 20;

@@ -2,16 +2,13 @@
 //!
 //! Full syncs, backups, slot moves and regions' copies all have these two parts. The snapshot's output
 //! goes through an [`Outbox`], and the changes wait in a [`Backlog`]. Both put what the receiver cannot
-//! take yet into a `spool` on disk. `docs/internals/replication.md` has the reasons.
+//! take yet into a spool on disk. `docs/internals/replication.md` has the reasons.
 
 mod backlog;
 mod outbox;
-mod spool;
 
 pub(crate) use backlog::{Backlog, BacklogError, BacklogStatus, ChangeReader, Next};
 pub(crate) use outbox::Outbox;
-pub use spool::spool_file;
-pub(crate) use spool::{Spool, free_disk_bytes};
 
 /// The size in which snapshots and changes are passed on.
 pub(crate) const CHUNK_BYTES: usize = 256 << 10;

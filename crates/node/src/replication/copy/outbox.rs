@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use tokio::sync::mpsc;
 
-use super::spool::Spool;
 use crate::node::Node;
 use crate::persistence::snapshot::Pressure;
+use crate::persistence::spool::Spool;
 
 /// Poll interval while waiting for the slowest receiver.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);

@@ -137,7 +137,7 @@ impl Transfer {
 
 impl Session {
     /// Sends the backlog. Returns the log's reader once a replica has caught up.
-    pub(super) async fn catch_up(
+    pub(super) async fn send_backlog(
         &mut self,
         mut transfer: Transfer,
     ) -> Result<LogReader, SessionError> {

@@ -1,6 +1,6 @@
 //! A queue of chunks in temporary files, which are freed as they are read.
 //!
-//! Every method may block on the disk, so only a copy's own threads use a spool.
+//! Every method may block on the disk, so only the threads of snapshots and copies use a spool.
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -125,15 +125,15 @@ impl Spool {
         }
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.chunks.is_empty()
     }
 
-    pub(super) fn disk_bytes(&self) -> u64 {
+    pub(crate) fn disk_bytes(&self) -> u64 {
         self.disk_bytes
     }
 
-    pub(super) fn memory_bytes(&self) -> u64 {
+    pub(crate) fn memory_bytes(&self) -> u64 {
         self.memory_bytes
     }
 
@@ -151,7 +151,7 @@ impl Spool {
 
     /// Frees the files if the node needs their space. Returns whether it has: all chunks from the
     /// first on disk are then lost.
-    pub(super) fn give_way(&mut self) -> bool {
+    pub(crate) fn give_way(&mut self) -> bool {
         if self.segments.is_empty() || self.disk_room_bytes() > 0 || !self.is_disk_needed {
             return false;
         }
@@ -199,7 +199,7 @@ impl Spool {
         self.chunks.push_back(Chunk::OnDisk { len });
     }
 
-    pub(super) fn push_in_memory(&mut self, mut chunk: Vec<u8>) {
+    pub(crate) fn push_in_memory(&mut self, mut chunk: Vec<u8>) {
         chunk.shrink_to_fit();
         self.memory_bytes += chunk.len() as u64;
         self.total_memory_bytes.fetch_add(chunk.len() as u64, Ordering::Relaxed);
