@@ -48,6 +48,8 @@ def in_sync_replicas(master):
 
 
 def hand_over(cluster, to):
+    # A master that has just handed over is promotable before its link is up. Redis refuses then too.
+    eventually(lambda: to.info("replication")["master_link_status"] == "up", "the link to the master")
     to.call("CLUSTER", "FAILOVER")
     eventually(lambda: to.info("replication")["role"] == "master", "the failover")
     # A sentinel that lags behind still reports the old in-sync set.
