@@ -1,6 +1,7 @@
 """A node reads the memory limit of its cgroup."""
 
 import contextlib
+import time
 
 import pytest
 
@@ -46,6 +47,28 @@ def test_clients_that_do_not_read_stay_within_the_container(folder, tmp_path):
         harness.eventually(lambda: node.info("stats")["evicted_clients"] >= 5, "the clients to be disconnected")
         assert node.info("memory")["used_memory_peak"] < 200 * MIB
         assert node.call("DBSIZE") > 8000
+
+
+@pytest.mark.privileged
+def test_writers_wait_for_a_stalled_snapshot_rather_than_exceed_the_container(folder, tmp_path):
+    node = harness.node(folder, *DEBUG, "--rdb-key-save-delay", 10_000_000)
+    limit_container(node, tmp_path, 256)
+    with contextlib.ExitStack() as stack:
+        stack.callback(node.kill)
+        node.start()
+        node.call("DEBUG", "POPULATE", 14_000, "key", 10_000)
+        node.call("BGSAVE")
+        harness.eventually(lambda: node.info("persistence")["current_save_keys_processed"], "the snapshot's delay")
+        clients = [stack.enter_context(contextlib.closing(Connection(node.port))) for _ in range(10)]
+        for first, client in enumerate(clients):
+            client.send_all([("EXPIRE", f"key:{number}", 3600) for number in range(first, 14_000, 10)])
+        harness.eventually(lambda: peak_bytes(node) > 200 * MIB, "the snapshot's buffer to grow")
+        written = -1
+        while written < (written := node.info("keyspace")["db0"]["expires"]):
+            time.sleep(1)
+        assert peak_bytes(node) < 256 * MIB
+        node.call("CONFIG", "SET", "rdb-key-save-delay", 0)
+        assert {client.read() for client in clients for _ in range(1400)} == {1}
 
 
 @pytest.mark.privileged

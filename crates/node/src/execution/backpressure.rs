@@ -6,6 +6,8 @@
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use slotward_node_base::platform::memory;
+
 use crate::execution::conn::Conn;
 use crate::execution::context::ExecutionContext;
 use crate::execution::eviction::{self, MemoryStatus, RETRY_DELAY};
@@ -20,6 +22,8 @@ const BYTES_PER_WAIT: u64 = 8 << 10;
 const WAIT_MAX: Duration = Duration::from_millis(500);
 /// Maximum delay for defragmentation, whose pass can take minutes.
 const DEFRAG_WAIT_MAX: Duration = Duration::from_millis(100);
+/// Writers may not leave less than this fraction of a container free by outrunning a snapshot.
+const CONTAINER_RESERVE_DIVISOR: u64 = 6;
 
 /// A connection's backpressure state.
 #[derive(Debug, Default)]
@@ -101,6 +105,29 @@ pub(crate) async fn wait_for_defrag(node: &Node) {
     let started_at = Instant::now();
     while node.housekeeping.defrag.throttles_writers() && started_at.elapsed() < DEFRAG_WAIT_MAX {
         tokio::time::sleep(RETRY_DELAY).await;
+    }
+}
+
+/// Lets snapshots write what this client's writes have handed to them. Returns the time waited.
+///
+/// The wait is short, so that a slow disk costs memory rather than availability. But in a container
+/// that is nearly full, more memory would get the node killed.
+pub(super) async fn wait_for_snapshots(node: &Node, conn: &Conn) -> Duration {
+    let started_at = Instant::now();
+    let pressure = &node.persistence.pressure;
+    let is_container_full = || {
+        let limit = node.live.load().machine.container_memory;
+        limit.is_some_and(|it| memory::resident().anonymous > it - it / CONTAINER_RESERVE_DIVISOR)
+    };
+    // A handover or a shutdown has paused new writes, and needs the last replies sent.
+    let must_stop = || {
+        conn.client.is_killed() || node.role.is_draining() || node.process.shutdown.is_requested()
+    };
+    loop {
+        pressure.wait_for_capacity().await;
+        if !pressure.is_over_limit() || must_stop() || !is_container_full() {
+            return started_at.elapsed();
+        }
     }
 }
 

@@ -16,6 +16,7 @@ use slotward_resp::{CommandDecoder, Decoded, Limits, Reply};
 use slotward_types::{has_retained, take_retained};
 
 use crate::execution::admission::Admission;
+use crate::execution::backpressure;
 use crate::execution::blocking;
 use crate::execution::call::Exec;
 use crate::execution::conn::{CloseReason, Conn};
@@ -243,7 +244,7 @@ impl<'b> Batch<'b> {
     async fn wait_for_background_work(&self) {
         let node = &self.worker.node;
         if self.conn.has_written && node.persistence.pressure.is_over_limit() {
-            let waited = node.persistence.pressure.wait_for_capacity().await.as_millis() as u64;
+            let waited = backpressure::wait_for_snapshots(node, self.conn).await.as_millis() as u64;
             node.observe.record_latency(&self.admission.live.settings, "snapshot-pressure", waited);
         }
         node.search.pressure().wait_for_capacity().await;
