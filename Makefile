@@ -14,7 +14,7 @@ endif
 .PHONY: help up down status failover check test test-all test-rest tests-only coverage fix fmt docs tidy clean build test-tools bench bench-guards bench-deployments \
 	growth ship package test-rules monitoring test-packages test-upgrade test-clients test-modules test-tier test-s3 conformance torture \
 	fuzz asan asan-build soak scenarios drill drill-history far test-regions test-outage test-compose test-kubernetes test-image \
-	test-partitions test-checkers test-large
+	test-partitions test-checkers test-large test-lifecycle
 
 help:
 	@echo "make up          build, then start a cluster of 6 data nodes and 3 sentinels"
@@ -36,6 +36,7 @@ help:
 	@echo "Long suites (tests/README.md): scenarios torture conformance soak fuzz asan drill far"
 	@echo "  drill-history monitoring test-upgrade test-clients test-s3 test-packages test-partitions test-checkers"
 	@echo "  test-modules test-tier test-large test-regions test-outage test-compose test-kubernetes test-image"
+	@echo "  test-lifecycle"
 
 # A local cluster
 
@@ -149,6 +150,11 @@ test-partitions: build test-tools
 	$(PYTHON) -m long.consistency --partitions --seed $(or $(SEED),1) --runs $(or $(RUNS),15)
 	$(PYTHON) -m long.consistency --partitions --seed $(or $(SEED),16) --runs $(or $(RUNS),15) --workers 12
 
+test-lifecycle: build test-tools
+	$(PYTEST) -s tests/long/replace_machines.py
+	$(PYTHON) -m long.lifecycle --keep-going --seed $(or $(SEED),1) --walks $(or $(WALKS),30) \
+		--procedures $(or $(PROCEDURES),20) --jobs $(or $(JOBS),6) $(ARGS)
+
 test-checkers: test-tools
 	SLOTWARD_PLANTED_BUG=LeaseNeverExpires cargo build --locked --target-dir target/planted \
 		-p slotward -p slotward-failover --features slotward-failover/plants
@@ -204,7 +210,8 @@ TESTBED := scripts/testbed/run.sh
 test-compose test-kubernetes: export BINARY ?= $(CURDIR)/$(SLOTWARD)
 test-compose: $(if $(BINARY),,build) test-tools
 	$(TESTBED) docker scripts/testbed/images.sh
-	$(TESTBED) docker env $(PYTEST) -s tests/containers/compose.py $(if $(T),-k '$(T)')
+	$(TESTBED) docker env $(PYTEST) -s tests/containers/compose.py tests/containers/published_ports.py \
+		$(if $(T),-k '$(T)')
 
 # With KUBE_CONTEXT and REGISTRY, uses an existing cluster.
 test-kubernetes: $(if $(BINARY),,build) test-tools

@@ -31,6 +31,7 @@ jobs:
           - test-checkers
           - test-clients
           - test-large
+          - test-lifecycle
           - test-modules
           - test-outage
           - test-packages
