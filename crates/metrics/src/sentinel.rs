@@ -90,6 +90,10 @@ metrics! {
     /// Whether the Raft group can commit.
     HAS_LEADER = gauge(
         "slotward_sentinel_has_leader", &[], "Whether the sentinels have a leader in contact with a majority.");
+    /// Whether the deployment survives a failure.
+    SURVIVES_LOSS = gauge(
+        "slotward_survives_loss", &["kind", "name"],
+        "Whether all shards and the sentinels' majority would survive the loss of this process, host or zone.");
     /// Whether a node is online.
     NODE_ONLINE = gauge(
         "slotward_node_online", &["node", "shard"], "Whether this sentinel sees a node as online.");

@@ -45,6 +45,11 @@ impl NodeLine {
         self.flags.iter().any(|known| known == flag)
     }
 
+    /// Whether the node has failed, or is suspected to.
+    pub fn is_down(&self) -> bool {
+        self.has_flag("fail") || self.has_flag("fail?")
+    }
+
     /// Returns the node's replicas.
     pub fn replicas<'l>(&self, lines: &'l [NodeLine]) -> impl Iterator<Item = &'l NodeLine> {
         lines.iter().filter(|line| line.master.as_ref() == Some(&self.id))

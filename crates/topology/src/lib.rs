@@ -10,6 +10,7 @@
 pub mod cluster_nodes;
 mod deployment;
 mod features;
+mod fitness;
 mod lineage;
 mod marker;
 mod moves;
@@ -20,12 +21,15 @@ mod redirect;
 mod render;
 mod safety;
 mod slot_map;
+pub mod survival;
 mod topology;
 mod unmanaged;
 mod viewpoint;
+mod voters;
 
 pub use deployment::{Deployment, DeploymentState, OwnedState, Sharing};
 pub use features::Features;
+pub use fitness::{Fitness, NodeFacts, Standing};
 pub use lineage::GENERATION_STEP;
 pub use marker::SlotMarker;
 pub use moves::{CommittedMove, MOVES_MAX, Move, MoveId, Moves, OpenSlot};
@@ -42,3 +46,4 @@ pub use topology::{
 };
 pub use unmanaged::{FormerMaster, ReleasedGroup, UnmanagedGroups};
 pub use viewpoint::{ClientEndpoints, EndpointType, Viewpoint};
+pub use voters::{VoterCandidate, choose_voters};

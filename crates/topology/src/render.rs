@@ -45,9 +45,13 @@ impl<'a> TopologyView<'a> {
     fn has_failed(&self, node: &Node) -> bool {
         self.health.of(node.id).liveness == Liveness::Failed
     }
+
+    fn has_data(&self, node: &Node) -> bool {
+        self.topology.fitness(self.health, node.id).has_data()
+    }
 }
 
-/// `CLUSTER SLOTS`: for each slot range, the master followed by the replicas that have not failed.
+/// `CLUSTER SLOTS`: for each slot range, the master followed by the replicas that have its data.
 pub fn slots(view: &TopologyView<'_>, reply: &mut Reply) {
     let mut ranges: Vec<((u16, u16), &Shard)> = view
         .shards()
@@ -58,7 +62,7 @@ pub fn slots(view: &TopologyView<'_>, reply: &mut Reply) {
     reply.array(ranges.len());
     for ((start, end), shard) in ranges {
         let mut members = view.members(shard);
-        members.retain(|node| node.id == shard.master.node || !view.has_failed(node));
+        members.retain(|node| node.id == shard.master.node || view.has_data(node));
         reply.array(2 + members.len());
         reply.integer(i64::from(start));
         reply.integer(i64::from(end));
@@ -148,10 +152,12 @@ fn shard_entry(
         reply.bulk(b"replication-offset");
         reply.integer(i64::try_from(health.offset.0).unwrap_or(i64::MAX));
         reply.bulk(b"health");
-        reply.bulk(match (health.liveness, health.loading) {
-            (Liveness::Failed, _) => b"fail".as_slice(),
-            (_, true) => b"loading",
-            _ => b"online",
+        reply.bulk(if view.has_failed(node) {
+            b"fail".as_slice()
+        } else if index > 0 && !view.has_data(node) {
+            b"loading"
+        } else {
+            b"online"
         });
         if !node.zone.is_empty() {
             reply.bulk(b"availability-zone");

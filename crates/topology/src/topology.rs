@@ -606,6 +606,10 @@ pub struct NodeHealth {
     pub loading: bool,
     /// Whether the node is a master that is up but not serving.
     pub waiting: bool,
+    /// Whether the node's link to a master is not up.
+    pub detached: bool,
+    /// Whether the node has never had its shard's data.
+    pub empty: bool,
 }
 
 /// The observed health of all nodes. A node without an entry is assumed to be online.
