@@ -144,8 +144,8 @@ fn announced(
     let Some(host) = hosts.into_iter().find(|host| !host.is_empty()) else { return Ok(None) };
     let ports = [lines.announce_port, settings.announce_port];
     let port = ports.into_iter().find(|port| *port > 0).unwrap_or(settings.own_port());
-    if !peers.is_empty() {
-        return Ok(peers.iter().find(|peer| peer.host == *host && peer.port == port).cloned());
+    if let Some(listed) = peers.iter().find(|peer| peer.host == *host && peer.port == port) {
+        return Ok(Some(listed.clone()));
     }
     let grpc_port = match settings.grpc_port {
         0 => {

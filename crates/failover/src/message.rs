@@ -125,6 +125,10 @@ pub struct Heartbeat {
     pub ahead: bool,
     /// The status of the sender's disk.
     pub disk: DiskStatus,
+    /// The sentinels to which the sender has a stream. Empty from version 0.5.
+    pub sentinels: Vec<SentinelId>,
+    /// The version of the last topology that the sender accepted, in this or an earlier incarnation.
+    pub last_topology: u64,
 }
 
 impl Heartbeat {
@@ -166,6 +170,8 @@ pub struct Ack {
     pub sentinel: SentinelId,
     /// The number of voters known to the sender.
     pub voters: u32,
+    /// The index of the log entry that set those voters, or 0 if it is unknown.
+    pub members_version: u64,
     /// The incarnation that sent the heartbeat.
     pub incarnation: Incarnation,
     /// The heartbeat's sequence number.

@@ -6,11 +6,13 @@ use std::path::Path;
 
 use slotward_commands::Nesting;
 use slotward_commands::{Arg, CmdError, Command, Group, Secrets};
-use slotward_config::{bytes_of, text_of};
+use slotward_config::{Config, bytes_of, text_of};
 use slotward_node::Node;
 use slotward_node::cluster::users;
 use slotward_node::execution::admission::LOADING;
-use slotward_node::execution::call::{CommandResult, Handler, NodeCall, NodeCommand};
+use slotward_node::execution::call::{
+    CommandResult, Handler, HandlerFuture, NodeCall, NodeCommand,
+};
 use slotward_node::settings;
 use slotward_node_base::platform::descriptors;
 use slotward_node_base::services::acl;
@@ -191,19 +193,48 @@ fn resetstat(call: &mut NodeCall<'_>) -> CommandResult {
 
 async fn rewrite(call: &mut NodeCall<'_>) -> CommandResult {
     check_rewritable(call.node)?;
-    let result = call.write_file(|node| write_file(node, slotward_config::rewrite)).await;
+    let result =
+        call.write_file(|node| write_file(node, slotward_config::rewrite, Saved::Everything)).await;
     users::record_declared(call).await;
-    finish_rewrite(call, result)
+    finish_rewrite(call, result, Saved::Everything)
 }
 
-/// Regenerates the text of a configuration file.
-type Rewrite = fn(&str, &slotward_config::Config) -> String;
+/// `SLOTWARD REWRITE setting…`: like `CONFIG REWRITE`, but leaves all other lines as they are.
+pub(super) fn rewrite_named<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
+    Box::pin(async move {
+        check_rewritable(call.node)?;
+        let names: Vec<String> =
+            call.argv.from(2).iter().map(|name| text_of(name).to_lowercase()).collect();
+        let saved =
+            if names.iter().any(|name| name == "user") { Saved::Users } else { Saved::Settings };
+        let render = move |text: &str, config: &Config| {
+            slotward_config::rewrite_only(
+                text,
+                config,
+                &names.iter().map(String::as_str).collect::<Vec<_>>(),
+            )
+        };
+        let result = call.write_file(move |node| write_file(node, render, saved)).await;
+        users::record_declared(call).await;
+        finish_rewrite(call, result, saved)
+    })
+}
+
+/// What a rewrite puts into the file.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Saved {
+    Everything,
+    /// The users, and perhaps some settings.
+    Users,
+    /// Some settings.
+    Settings,
+}
 
 /// `DEBUG CONFIG-REWRITE-FORCE-ALL`: also writes default values.
 pub(super) fn rewrite_all(call: &mut NodeCall<'_>) -> CommandResult {
     check_rewritable(call.node)?;
-    let result = write_file(call.node, slotward_config::rewrite_all);
-    finish_rewrite(call, result)
+    let result = write_file(call.node, slotward_config::rewrite_all, Saved::Everything);
+    finish_rewrite(call, result, Saved::Everything)
 }
 
 fn check_rewritable(node: &Node) -> CommandResult {
@@ -218,7 +249,11 @@ fn check_rewritable(node: &Node) -> CommandResult {
 }
 
 /// Replies with the result of [`write_file`].
-fn finish_rewrite(call: &mut NodeCall<'_>, result: io::Result<Vec<String>>) -> CommandResult {
+fn finish_rewrite(
+    call: &mut NodeCall<'_>,
+    result: io::Result<Vec<String>>,
+    saved: Saved,
+) -> CommandResult {
     let path = &call.node.config.file;
     let rewrite_error = |error: &dyn std::fmt::Display| {
         CmdError::Other(format!("ERR Rewriting config file: {error}").into())
@@ -233,8 +268,10 @@ fn finish_rewrite(call: &mut NodeCall<'_>, result: io::Result<Vec<String>>) -> C
             "written except for the users '{users}', which are defined in an included file. Change them there"
         )));
     }
-    settings::shared::remove_cached(call.node);
-    if call.live.settings.aclfile.is_empty() {
+    if saved == Saved::Everything {
+        settings::shared::remove_cached(call.node);
+    }
+    if saved != Saved::Settings && call.live.settings.aclfile.is_empty() {
         users::remove_cached_users(call.node);
     }
     call.reply.ok();
@@ -242,7 +279,11 @@ fn finish_rewrite(call: &mut NodeCall<'_>, result: io::Result<Vec<String>>) -> C
 }
 
 /// Writes the file. Returns the users that were skipped because included files define them.
-fn write_file(node: &Node, render: Rewrite) -> io::Result<Vec<String>> {
+fn write_file(
+    node: &Node,
+    render: impl FnOnce(&str, &Config) -> String,
+    saved: Saved,
+) -> io::Result<Vec<String>> {
     let path = Path::new(&node.config.file);
     let text = match fs::read(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
@@ -260,6 +301,9 @@ fn write_file(node: &Node, render: Rewrite) -> io::Result<Vec<String>> {
         slotward_system::replace
     };
     replace(path, &bytes_of(&render(&text, &config)))?;
+    if saved == Saved::Settings {
+        return Ok(Vec::new());
+    }
     let included = included.bytes().map(|line| line.iter().map(|word| text_of(word)).collect());
     config.set_users(included.chain(users).collect());
     // An `aclfile` was not written, and may have edits that the node has yet to load.

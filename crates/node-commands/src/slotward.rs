@@ -57,6 +57,16 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
         ),
         NodeCommand::new(
             subcommand(
+                "rewrite",
+                -3,
+                "Writes only these settings to the configuration file.",
+                &[Arg::string("setting").multiple()],
+            )
+            .audited(),
+            Handler::Async(super::config::rewrite_named),
+        ),
+        NodeCommand::new(
+            subcommand(
                 "fence",
                 5,
                 "Sets the fencing token for the keys that MIGRATE sends next.",

@@ -165,6 +165,8 @@ impl From<&ours::Heartbeat> for wire::Heartbeat {
             indexing: beat.indexing,
             ahead: beat.ahead,
             disk: disk_to_wire(beat.disk).into(),
+            sentinels: beat.sentinels.iter().map(|sentinel| sentinel.0).collect(),
+            last_topology: beat.last_topology,
         }
     }
 }
@@ -197,6 +199,8 @@ impl TryFrom<wire::Heartbeat> for ours::Heartbeat {
             ahead: beat.ahead,
             serving: beat.serving,
             topology: beat.topology,
+            sentinels: beat.sentinels.into_iter().map(ours::SentinelId).collect(),
+            last_topology: beat.last_topology,
         })
     }
 }
@@ -337,6 +341,7 @@ impl From<ours::Ack> for wire::Ack {
         wire::Ack {
             sentinel: ack.sentinel.0,
             voters: ack.voters,
+            members_version: ack.members_version,
             incarnation: ack.incarnation.0,
             seq: ack.seq,
             lease_epoch: ack.lease.map(|epoch| epoch.0),
@@ -351,6 +356,7 @@ impl From<wire::Ack> for ours::Ack {
         ours::Ack {
             sentinel: ours::SentinelId(ack.sentinel),
             voters: ack.voters,
+            members_version: ack.members_version,
             incarnation: Incarnation(ack.incarnation),
             seq: ack.seq,
             lease: ack.lease_epoch.map(Epoch),

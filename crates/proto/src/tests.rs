@@ -322,6 +322,8 @@ fn node_messages_round_trip() {
             indexing: true,
             disk: slotward_failover::DiskStatus::ReadOnly,
             ahead: false,
+            sentinels: vec![SentinelId(3), SentinelId(u64::MAX)],
+            last_topology: 8,
         })
     };
     let prepared = Prepared {
@@ -355,14 +357,21 @@ fn sentinel_messages_round_trip() {
     let ack = |lease| Ack {
         sentinel: SentinelId(8),
         voters: 3,
+        members_version: 17,
         incarnation: Incarnation(2),
         seq: 9,
         lease,
         features: slotward_topology::Features::ALL,
         leader_topology: Some(9),
     };
-    let health =
-        |liveness| NodeHealth { liveness, offset: ReplOffset(1), loading: true, waiting: true };
+    let health = |liveness| NodeHealth {
+        liveness,
+        offset: ReplOffset(1),
+        loading: true,
+        waiting: true,
+        detached: true,
+        empty: true,
+    };
     let all = [Liveness::Online, Liveness::Suspected, Liveness::Failed];
     let all = (0u8..).zip(all).map(|(byte, liveness)| (id(byte), health(liveness)));
     let prepare = |catch_up| Prepare { shard: SHARD, epoch: EPOCH, catch_up };

@@ -553,6 +553,8 @@ impl From<&ours::Health> for wire::Health {
             offset: health.offset.0,
             loading: health.loading,
             waiting: health.waiting,
+            detached: health.detached,
+            empty: health.empty,
         });
         wire::Health { nodes: nodes.collect() }
     }
@@ -571,10 +573,15 @@ impl TryFrom<wire::Health> for ours::Health {
                     return Err(InvalidMessage::Invalid("a node's liveness"));
                 }
             };
-            let offset = ReplOffset(node.offset);
-            let loading = node.loading;
-            let waiting = node.waiting;
-            Ok((node_id(&node.node)?, ours::NodeHealth { liveness, offset, loading, waiting }))
+            let health = ours::NodeHealth {
+                liveness,
+                offset: ReplOffset(node.offset),
+                loading: node.loading,
+                waiting: node.waiting,
+                detached: node.detached,
+                empty: node.empty,
+            };
+            Ok((node_id(&node.node)?, health))
         });
         Ok(ours::Health(nodes.collect::<Result<_, _>>()?))
     }

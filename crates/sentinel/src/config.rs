@@ -152,8 +152,8 @@ pub struct SentinelConfig {
     pub grpc_port: Option<u16>,
     /// The directory for the log, the snapshots and the id. Created if missing.
     pub dir: PathBuf,
-    /// All members of the group, including this one. No others are admitted unless there are
-    /// monitors or seeds.
+    /// The sentinels that form the group. Later they are only seeds, and one that is not listed
+    /// joins through them.
     pub peers: Vec<SentinelAddress>,
     /// Some other sentinels, through which this one finds the rest.
     pub seeds: Vec<SentinelAddress>,
@@ -223,13 +223,11 @@ pub enum InvalidConfig {
         "port {0} is too high for the gRPC port offset of {GRPC_PORT_OFFSET}; set the gRPC port explicitly"
     )]
     NoGrpcPort(u16),
-    #[error("none of the peers has port {0}: the peer list must include this sentinel")]
-    NotAmongPeers(u16),
     #[error("several peers have port {0} and could be this sentinel; set its announce address")]
     Ambiguous(u16),
     #[error("two peers have the gRPC address {0}")]
     DuplicatePeer(String),
-    #[error("the peer list has {0} sentinels; a group must have 1, 3, 5 or 7")]
+    #[error("the peer list has {0} sentinels; a group has at most 7")]
     InvalidGroupSize(usize),
     #[error("no address to listen on")]
     NoBind,
@@ -267,7 +265,7 @@ impl SentinelConfig {
             }
         }
         let me = self.find_own_address(SentinelAddress::is_local)?;
-        if !self.peers.is_empty() && (self.peers.len().is_multiple_of(2) || self.peers.len() > 7) {
+        if self.peers.len() > 7 {
             return Err(InvalidConfig::InvalidGroupSize(self.peers.len()));
         }
         Ok(me)
@@ -300,30 +298,22 @@ impl SentinelConfig {
                 .ok_or(InvalidConfig::NoGrpcPort(self.port))?,
         };
         if let Some(me) = &self.announce {
-            let known = self.peers.is_empty() || self.peers.contains(me);
-            return if known { Ok(me.clone()) } else { Err(InvalidConfig::NotAmongPeers(me.port)) };
+            return Ok(me.clone());
         }
-        if self.peers.is_empty() {
-            let host = self.default_host();
-            return Ok(SentinelAddress { host, port: self.port, grpc_port });
-        }
-        let with_port: Vec<&SentinelAddress> =
+        let mut own: Vec<&SentinelAddress> =
             self.peers.iter().filter(|peer| peer.port == self.port).collect();
-        match with_port[..] {
-            [] => Err(InvalidConfig::NotAmongPeers(self.port)),
+        if own.len() > 1 {
+            own.retain(|peer| is_local(peer));
+        }
+        match own[..] {
+            [] => Ok(SentinelAddress { host: self.default_host(), port: self.port, grpc_port }),
             [me] => Ok(me.clone()),
-            _ => {
-                let mut local_peers = with_port.into_iter().filter(|peer| is_local(peer));
-                match (local_peers.next(), local_peers.next()) {
-                    (Some(me), None) => Ok(me.clone()),
-                    _ => Err(InvalidConfig::Ambiguous(self.port)),
-                }
-            }
+            _ => Err(InvalidConfig::Ambiguous(self.port)),
         }
     }
 
-    /// Whether the group admits sentinels that are not in `peers`.
-    pub(crate) fn has_open_membership(&self) -> bool {
+    /// Whether sentinels that are not in `peers` may take part in forming the group.
+    pub(crate) fn has_open_formation(&self) -> bool {
         !self.monitors.is_empty() || !self.seeds.is_empty() || self.embedded.is_some()
     }
 
@@ -343,14 +333,15 @@ impl SentinelConfig {
             IpAddr::V4(ip) => ip.to_string(),
             IpAddr::V6(ip) => format!("[{ip}]"),
         };
-        if !self.has_open_membership() {
+        if !self.has_open_formation() && self.peers.is_empty() {
             return "127.0.0.1".to_owned();
         }
         if let Some(ip) = self.bind.first().filter(|ip| !ip.is_unspecified()) {
             return bracketed(*ip);
         }
         let monitors = self.monitors.iter().map(|monitor| (monitor.host.as_str(), monitor.port));
-        let seeds = self.seeds.iter().map(|seed| (seed.host.as_str(), seed.port));
+        let seeds =
+            self.seeds.iter().chain(&self.peers).map(|seed| (seed.host.as_str(), seed.port));
         // The last target is a documentation address, which selects the default route.
         let mut targets = monitors.chain(seeds).chain([("192.0.2.1", 9)]);
         let found = targets.find_map(|(host, port)| {
@@ -464,7 +455,7 @@ mod tests {
                 ..SentinelConfig::default()
             };
             assert_eq!(config.quorum(&me), want, "{why}");
-            assert_eq!(config.has_open_membership(), why != "alone", "{why}");
+            assert_eq!(config.has_open_formation(), why != "alone", "{why}");
         }
     }
 
@@ -490,8 +481,7 @@ mod tests {
         };
         let three = ["127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:3"];
         assert_eq!(config(2, &three).check().unwrap().resp(), "127.0.0.1:2");
-        assert_eq!(config(4, &three).check(), Err(InvalidConfig::NotAmongPeers(4)));
-        assert_eq!(config(1, &three[..2]).check(), Err(InvalidConfig::InvalidGroupSize(2)));
+        assert_eq!(config(4, &three).check().unwrap().resp(), "127.0.0.1:4", "it joins them");
         let peers = |config: &SentinelConfig| config.quorum(&config.peers[0]);
         assert_eq!(peers(&config(2, &three)), 2, "more than half of the list");
         let hosts = config(9, &["10.0.0.1:9", "10.0.0.2:9", "10.0.0.3:9"]);
@@ -500,6 +490,6 @@ mod tests {
         };
         assert_eq!(found(&["10.0.0.2"]).unwrap().host, "10.0.0.2");
         assert_eq!(found(&["10.0.0.2", "10.0.0.3"]), Err(InvalidConfig::Ambiguous(9)));
-        assert_eq!(found(&[]), Err(InvalidConfig::Ambiguous(9)));
+        assert!(!hosts.peers.contains(&found(&[]).unwrap()), "a replacement with their file");
     }
 }

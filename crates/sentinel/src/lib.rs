@@ -25,6 +25,7 @@ mod embedded;
 mod encryption;
 mod grpc;
 mod http;
+mod layout;
 mod link;
 mod process;
 mod raft;

@@ -399,7 +399,7 @@ fn group_config(
     snapshot_every: u64,
 ) -> GroupConfig {
     let mut peers: BTreeSet<String> = config.peers.iter().map(SentinelAddress::grpc).collect();
-    if !config.has_open_membership() {
+    if peers.is_empty() && !config.has_open_formation() {
         peers.insert(address.grpc());
     }
     // With port mapping, the announced port is not served at the local address.
@@ -412,7 +412,8 @@ fn group_config(
         peers,
         seeds: config.seeds.iter().map(SentinelAddress::grpc).collect(),
         connector: config.connector(),
-        open_membership: config.has_open_membership(),
+        open_formation: config.has_open_formation(),
+        zone: config.settings.settings().zone.clone(),
         embedded: config.embedded,
         discovers_via_masters: !config.monitors.is_empty(),
         quorum: config.quorum(address),

@@ -14,10 +14,11 @@
 //!   "term": 5,                  Raft term
 //!   "leader": "127.0.0.1:26379" or null,
 //!   "me": "127.0.0.1:26380",    the sentinel that answers
+//!   "id", "zone",               its ID and its setting
 //!   "timing": {"heartbeat_ms", "lease_ms", "drift_percent", "down_after_ms",
 //!              "reconnect_wait_ms", "fencing_strict"},
 //!   "sentinels": [ {"id", "address", "grpc_address", "leader": bool, "voter": bool,
-//!                   "me": bool, "down": bool, "silence_ms"} ],
+//!                   "zone", "me": bool, "down": bool, "silence_ms"} ],
 //!   "shards": [ {
 //!     "id", "name", "epoch", "served": bool,
 //!     "state": "ok" | "failing over" | "down" | "waiting",
@@ -38,11 +39,18 @@
 //!   } ],
 //!   "moves": [ {"slots", "from", "to"} ]    running slot moves, with shard names
 //!   "unassigned": [ NODE ]      registered nodes in no shard
+//!   "nodes_ahead": {id: version}   connected nodes that ignore the topology, registered or not
+//!   "survival": [ {             for each running member, host and zone
+//!     "kind": "node" | "sentinel" | "host" | "zone", "name",
+//!     "loses": [name, ...],     the shards, and "sentinels" for their majority; empty if none
+//!     "has_all_nodes": bool } ]
 //! }
 //! NODE = {"id", "address", "tls_port",
 //!   "met": bool,                has joined the cluster (cluster nodes only)
 //!   "incarnation", "zone", "priority",
 //!   "state": "online" | "suspected" | "failed", "connected": bool, "silence_ms",
+//!   "fitness": "removed" | "down" | "empty" | "syncing" | "serving" | "promotable",
+//!   "unreached": [address, ...],   the voters to which it has no stream
 //!   "doing": "unassigned" | "master" | "replica" | "halted" or null if never seen,
 //!   "epoch", "history_epoch", "offset",
 //!   "lag":                      bytes behind the master; null if either is unknown
@@ -59,13 +67,16 @@
 //! }
 //! ```
 
+use std::collections::BTreeSet;
+
 use serde_json::{Value, json};
 use slotward_failover::{LinkState, NodeRole};
+use slotward_topology::survival::{DomainKind, Loss, Verdict};
 use slotward_topology::{Liveness, Node, OpenSlot, PromotionRecord, Shard};
 use slotward_types::NodeId;
 
 use crate::control::SentinelView;
-use crate::raft::Member;
+use crate::raft::{Member, raft_id};
 
 /// Renders the status as seen by the sentinel `me`.
 pub(crate) fn json(me: &Member, view: &SentinelView) -> String {
@@ -85,6 +96,8 @@ pub(crate) fn json(me: &Member, view: &SentinelView) -> String {
         "term": view.group.term,
         "leader": leader.map(|leader| &leader.resp),
         "me": me.resp,
+        "id": me.id,
+        "zone": view.zones.get(&raft_id(me)).map_or("", String::as_str),
         "timing": {
             "heartbeat_ms": timing.heartbeat.0,
             "lease_ms": timing.lease.0,
@@ -97,8 +110,26 @@ pub(crate) fn json(me: &Member, view: &SentinelView) -> String {
         "shards": topology.shards.values().map(|entry| shard(view, entry)).collect::<Vec<_>>(),
         "moves": moves(view),
         "unassigned": unassigned.map(|entry| node(view, entry, None)).collect::<Vec<_>>(),
+        "nodes_ahead": Value::from_iter(view.nodes_ahead.iter().map(|(id, version)| (id.to_string(), *version))),
+        "survival": survival(view),
     })
     .to_string()
+}
+
+fn survival(view: &SentinelView) -> Vec<Value> {
+    let nodes = view.topology.nodes.values();
+    let nodes: BTreeSet<String> =
+        nodes.map(|node| format!("{}:{}", node.host, node.port)).collect();
+    let describe = |Verdict { domain, losses, has_all_nodes }: Verdict<'_>| {
+        let kind = match domain.kind {
+            DomainKind::Process if nodes.contains(domain.name) => "node",
+            DomainKind::Process => "sentinel",
+            kind => kind.name(),
+        };
+        let losses: Vec<&str> = losses.into_iter().map(Loss::name).collect();
+        json!({"kind": kind, "name": domain.name, "loses": losses, "has_all_nodes": has_all_nodes})
+    };
+    view.layout().verdicts().into_iter().map(describe).collect()
 }
 
 fn sentinels(me: &Member, view: &SentinelView) -> Vec<Value> {
@@ -114,6 +145,7 @@ fn sentinels(me: &Member, view: &SentinelView) -> Vec<Value> {
                 "grpc_address": member.grpc,
                 "leader": view.group.leader == Some(*id),
                 "voter": view.group.voters.contains(id),
+                "zone": view.zone_of(*id, member),
                 "me": member.id == me.id,
                 "down": down,
                 "silence_ms": idle_time.as_millis() as u64,
@@ -236,6 +268,8 @@ fn node(view: &SentinelView, node: &Node, master: Option<NodeId>) -> Value {
         },
         "connected": status.is_some_and(|status| status.connected),
         "silence_ms": idle_time,
+        "fitness": view.fitness(node.id).name(),
+        "unreached": view.unreached_voters(node.id),
         "doing": beat.map(|beat| match beat.role {
             NodeRole::Unassigned => "unassigned",
             NodeRole::Master => "master",

@@ -385,6 +385,8 @@ impl Node {
             indexing: false,
             disk: slotward_failover::DiskStatus::Healthy,
             ahead: false,
+            sentinels: Vec::new(),
+            last_topology: 0,
         };
         (&FromNode::Protocol(ToSentinel::Heartbeat(heartbeat))).into()
     }

@@ -20,6 +20,7 @@ use slotward_topology::{
 use slotward_types::{Epoch, Millis, NodeId, ReplOffset};
 
 use super::master::Mastership;
+use super::voter_count::VoterCount;
 use super::{
     DataPlane, FOREVER, HaltId, NodeConfig, NodeEffect, NodeEvent, NodeState, Outcome, ProposalId,
 };
@@ -96,7 +97,7 @@ pub struct NodeMachine {
     /// The features supported by all sentinels, once a sentinel has reported them.
     features: Option<Features>,
     timing: Timing,
-    voter_count: u32,
+    voter_count: VoterCount,
     sentinels: BTreeSet<SentinelId>,
     /// The state on disk. `desired` is the state to persist.
     durable: NodeState,
@@ -188,7 +189,7 @@ impl NodeMachine {
             leader_behind_since: None,
             features: None,
             timing: Timing::default(),
-            voter_count: config.sentinel_count,
+            voter_count: VoterCount::new(config.sentinel_count),
             sentinels: BTreeSet::new(),
             durable: config.state,
             desired: config.state,
@@ -466,9 +467,7 @@ impl NodeMachine {
         if ack.incarnation != self.member().incarnation {
             return;
         }
-        // The count never falls, so a sentinel with an outdated or empty membership cannot shrink
-        // the majority that a lease needs.
-        self.voter_count = self.voter_count.max(ack.voters);
+        self.voter_count.on_ack(now, &ack, self.timing.promise());
         if let Some((leader_version, topology)) = ack.leader_topology.zip(self.topology.as_ref()) {
             let since = self.leader_behind_since.or(Some(now));
             self.leader_behind_since = since.filter(|_| leader_version < topology.version);
@@ -958,7 +957,7 @@ impl NodeMachine {
     }
 
     fn majority(&self) -> usize {
-        self.voter_count as usize / 2 + 1
+        self.voter_count.majority()
     }
 
     /// Retries registration until the topology has this incarnation at this address.

@@ -3,6 +3,7 @@
 mod high_water;
 mod machine;
 mod master;
+mod voter_count;
 
 pub use high_water::HighWater;
 pub use machine::NodeMachine;

@@ -51,6 +51,8 @@ pub struct SentinelMachine {
     id: SentinelId,
     topology: Arc<Topology>,
     voters: BTreeSet<SentinelId>,
+    /// The index of the log entry that set `voters`.
+    members_version: u64,
     /// The features supported by all members of the Raft group.
     features: Features,
     leader: Option<SentinelId>,
@@ -110,6 +112,7 @@ impl SentinelMachine {
             id: config.id,
             topology: config.topology,
             voters: BTreeSet::new(),
+            members_version: 0,
             features: Features::NONE,
             leader: None,
             listening_since: now,
@@ -236,10 +239,13 @@ impl SentinelMachine {
                 (true, _) => Liveness::Failed,
             };
             let heartbeat = watched.and_then(|watched| watched.heartbeat.as_ref());
+            let detached = heartbeat.filter(|beat| beat.link != LinkState::Up);
             NodeHealth {
                 liveness,
                 offset: heartbeat.map(|beat| beat.history.offset).unwrap_or_default(),
                 loading: heartbeat.is_some_and(|beat| beat.link == LinkState::Syncing),
+                detached: detached.is_some(),
+                empty: detached.is_some_and(|beat| beat.history.epoch == Epoch(0)),
                 waiting: liveness == Liveness::Online
                     && masters.get(node).is_some_and(|id| {
                         !heartbeat.is_some_and(|beat| is_serving(&self.topology.shards[id], beat))
@@ -247,6 +253,14 @@ impl SentinelMachine {
             }
         };
         Health(self.topology.nodes.keys().map(|node| (*node, health_of(node))).collect())
+    }
+
+    /// The connected nodes that ignore this topology, each with the version of its own.
+    pub fn nodes_ahead(&self) -> BTreeMap<NodeId, u64> {
+        let connected = self.nodes.values().filter(|watched| watched.stream.is_some());
+        let ahead =
+            connected.filter_map(|watched| watched.heartbeat.as_ref().filter(|beat| beat.ahead));
+        ahead.map(|beat| (beat.from.node, beat.last_topology)).collect()
     }
 
     /// Whether another incarnation of this node is connected and sending heartbeats. If so,
@@ -324,6 +338,7 @@ impl SentinelMachine {
                     }
                 }
             }
+            SentinelEvent::MembersVersion(version) => self.members_version = version,
             SentinelEvent::Features(features) => self.features = features,
             SentinelEvent::Applied(topology) => self.on_applied(now, topology, effects),
             SentinelEvent::Proposed(id, outcome) => {
@@ -425,6 +440,7 @@ impl SentinelMachine {
         let ack = Ack {
             sentinel: self.id,
             voters: u32::try_from(self.voters.len()).unwrap_or(u32::MAX),
+            members_version: self.members_version,
             incarnation: beat.from.incarnation,
             seq: beat.seq,
             lease,
@@ -448,8 +464,10 @@ impl SentinelMachine {
         self.track_master_offset(&beat);
         let delay = self.health_delay();
         if let Some(watched) = self.nodes.get_mut(&node) {
-            let serving_epoch = |beat: &Heartbeat| beat.serving.then_some(beat.epoch);
-            if watched.heartbeat.as_ref().and_then(serving_epoch) != serving_epoch(&beat) {
+            // Both decide where clients are sent.
+            let service = |beat: &Heartbeat| (beat.serving.then_some(beat.epoch), beat.link);
+            if watched.heartbeat.as_ref().map_or((None, LinkState::None), service) != service(&beat)
+            {
                 self.next_health_at = self.next_health_at.min(now + delay);
             }
             if let Some(node) = self.topology.nodes.get(&node)

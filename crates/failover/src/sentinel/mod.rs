@@ -72,6 +72,8 @@ pub enum SentinelEvent {
         /// All voters.
         voters: BTreeSet<SentinelId>,
     },
+    /// The index of the log entry that set the voters of the next [`SentinelEvent::Leader`].
+    MembersVersion(u64),
     /// The features supported by all members of the Raft group.
     Features(Features),
     /// The topology after applying more log entries.

@@ -112,6 +112,8 @@ fn heartbeat(machine: &mut SentinelMachine, now: u64, role: NodeRole, seq: u64) 
         rollback_files: 0,
         indexing: false,
         ahead: false,
+        sentinels: Vec::new(),
+        last_topology: 0,
         disk: DiskStatus::Healthy,
     };
     let mut effects = Vec::new();

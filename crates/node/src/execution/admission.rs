@@ -3,6 +3,7 @@
 
 use std::cell::Cell;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use arc_swap::Guard;
 use slotward_commands::Flags;
@@ -70,6 +71,12 @@ pub(crate) const READ_ONLY: &str = slotward_resp::known_error::READ_ONLY_REPLICA
 /// The error reply of a cluster node without a lease.
 pub const NO_LEASE_CLUSTER: &str = "CLUSTERDOWN The cluster is down";
 const NO_LEASE: &str = "MASTERDOWN This master has no lease from its sentinels at the moment";
+/// The same refusals in an outage that may not end by itself.
+const STUCK_READ_ONLY: &str = "READONLY You can't write against a read only replica. Its shard has no master: \
+    start its nodes and sentinels, or run slotward cluster recover";
+const STUCK_CLUSTER: &str = "CLUSTERDOWN The cluster is down: start its nodes and sentinels, or run slotward cluster recover";
+const STUCK_MASTER: &str =
+    "MASTERDOWN This master has no lease: start its sentinels, or run slotward cluster recover";
 const NO_REPLICAS: &str = "NOREPLICAS Not enough good replicas to write.";
 /// The error reply while the data set is being loaded.
 pub const LOADING: &str = "LOADING Redis is loading the dataset in memory";
@@ -104,10 +111,16 @@ impl Admission {
             && !settings.replica_serve_stale_data
             && !node.replication.is_link_up();
         let is_loading = node.persistence.loading.is_active();
+        let needs_operator = || node.cluster.needs_operator.load(Ordering::Relaxed);
         let read_refusal = if is_loading {
             Some(LOADING)
         } else if !has_lease {
-            Some(if settings.cluster_enabled { NO_LEASE_CLUSTER } else { NO_LEASE })
+            Some(match (settings.cluster_enabled, needs_operator()) {
+                (true, false) => NO_LEASE_CLUSTER,
+                (true, true) => STUCK_CLUSTER,
+                (false, false) => NO_LEASE,
+                (false, true) => STUCK_MASTER,
+            })
         } else if is_stale {
             Some(STALE)
         } else {
@@ -118,7 +131,8 @@ impl Admission {
         } else if region_write_refusal.is_some() {
             region_write_refusal
         } else if !role.is_master() {
-            (settings.replica_read_only || role.is_managed()).then_some(READ_ONLY)
+            let refusal = if needs_operator() { STUCK_READ_ONLY } else { READ_ONLY };
+            (settings.replica_read_only || role.is_managed()).then_some(refusal)
         } else if settings.min_replicas_to_write > 0
             && !node.replication.has_good_replicas(settings)
         {

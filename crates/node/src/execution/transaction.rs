@@ -218,7 +218,7 @@ fn stop_transaction(batch: &mut Batch<'_>, stop: Stop) -> Attempt {
     };
     batch.conn.end_transaction();
     let mut context = batch.context();
-    let is_answered = (text == READ_ONLY && context.redirect_writer())
+    let is_answered = (text.starts_with(READ_ONLY) && context.redirect_writer())
         || context.retry_through_proxy(&text).is_some();
     match check {
         _ if is_answered => {}

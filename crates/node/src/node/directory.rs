@@ -1,7 +1,7 @@
 //! What the sentinels report about reaching the members: current addresses, stale DNS records, and
 //! the other sentinels.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
@@ -25,6 +25,10 @@ struct State {
     local: Option<(LocalHost, u16, Instant)>,
     /// The last report of each sentinel, by its address.
     reports: BTreeMap<String, (Report, Instant)>,
+    /// Whether a report has had other members than the one before.
+    has_new_members: bool,
+    group: String,
+    sentinels: Vec<SentinelAddress>,
 }
 
 impl State {
@@ -58,7 +62,11 @@ impl Directory {
         for address in &report.addresses {
             address.ip.parse().into_iter().for_each(|ip| slotward_net::learn(&address.host, ip));
         }
-        let reports = &mut self.0.lock().reports;
+        let mut state = self.0.lock();
+        let members = |report: &Report| (report.members_version, report.sentinels.len());
+        let known = state.reports.get(sentinel).map(|(known, _)| members(known));
+        state.has_new_members |= known != Some(members(&report));
+        let reports = &mut state.reports;
         reports.retain(|_, (_, at)| at.elapsed() < REPORT_TTL);
         reports.insert(sentinel.to_owned(), (report, Instant::now()));
     }
@@ -77,20 +85,31 @@ impl Directory {
         })
     }
 
-    /// Returns the `configured` sentinels followed by the other members. Returns `None` if a
-    /// configured address is not a member's: it may be an alias, and a second stream would evict the
-    /// first.
-    pub(crate) fn with_discovered(
-        &self,
-        configured: &[SentinelAddress],
-    ) -> Option<Vec<SentinelAddress>> {
+    /// The current report of each sentinel, by its address.
+    pub(crate) fn reports(&self) -> BTreeMap<String, Report> {
         let state = self.0.lock();
-        let members: BTreeSet<&String> =
-            state.current().flat_map(|report| &report.sentinels).collect();
-        let members = members.into_iter().filter_map(|member| SentinelAddress::parse(member).ok());
-        let (known, others): (Vec<_>, Vec<_>) =
-            members.partition(|member| configured.contains(member));
-        (!known.is_empty() && known.len() == configured.len())
-            .then(|| [configured, &others].concat())
+        let current = state.reports.iter().filter(|(_, (_, at))| at.elapsed() < REPORT_TTL);
+        current.map(|(address, (report, _))| (address.clone(), report.clone())).collect()
+    }
+
+    /// Whether a sentinel has reported a change of members since the last call.
+    pub(crate) fn take_members_changed(&self) -> bool {
+        std::mem::take(&mut self.0.lock().has_new_members)
+    }
+
+    pub(crate) fn set_sentinels(&self, group: &str, addresses: Vec<SentinelAddress>) {
+        let mut state = self.0.lock();
+        group.clone_into(&mut state.group);
+        state.sentinels = addresses;
+    }
+
+    /// The name of the sentinels' group, or empty if it is not known.
+    pub(crate) fn group(&self) -> String {
+        self.0.lock().group.clone()
+    }
+
+    /// The addresses at which this node looks for its sentinels, the current members first.
+    pub(crate) fn sentinels(&self) -> Vec<SentinelAddress> {
+        self.0.lock().sentinels.clone()
     }
 }

@@ -96,6 +96,8 @@ pub struct ClusterState {
     pub directory: Arc<Directory>,
     /// Whether the sentinels know this run of the process. Until then, it has no role.
     pub is_registered: AtomicBool,
+    /// Whether this node's shard has lacked a master for longer than a failover takes.
+    pub(crate) needs_operator: AtomicBool,
     /// Why the sentinels refuse to register this node, if they do.
     pub registration_error: Mutex<Option<String>>,
     /// Maintenance notifications.
@@ -118,6 +120,7 @@ impl ClusterState {
             sentinel_features: Mutex::default(),
             directory: Arc::default(),
             is_registered: AtomicBool::new(false),
+            needs_operator: AtomicBool::new(false),
             registration_error: Mutex::default(),
             maintenance: Maintenance::default(),
         }

@@ -207,7 +207,9 @@ impl ExecutionContext<'_> {
             "MOVED" => self.node.cluster.slot_map.load().master_for(slot?).map(Rejection::Moved),
             "ASK" => self.node.cluster.open_slots.migration_target(slot?).map(Rejection::Ask),
             // No other node of this region would reply differently.
-            "READONLY" if !self.node.regions.gate().is_writable() && error != READ_ONLY => {
+            "READONLY"
+                if !self.node.regions.gate().is_writable() && !error.starts_with(READ_ONLY) =>
+            {
                 return None;
             }
             "STALE" if self.admission.role.is_master() => return None,

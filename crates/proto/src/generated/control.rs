@@ -64,6 +64,12 @@ pub struct Directory {
     /// The standalone sentinels, as host:port@grpcport.
     #[prost(string, repeated, tag = "2")]
     pub sentinels: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The index of the log entry that set them.
+    #[prost(uint64, tag = "3")]
+    pub members_version: u64,
+    /// The name of their group.
+    #[prost(string, tag = "4")]
+    pub group: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AuthAnnouncement {
@@ -120,6 +126,12 @@ pub struct Heartbeat {
     pub indexing: bool,
     #[prost(enumeration = "DiskStatus", tag = "19")]
     pub disk: i32,
+    /// The sentinels to which the node has a stream.
+    #[prost(uint64, repeated, tag = "20")]
+    pub sentinels: ::prost::alloc::vec::Vec<u64>,
+    /// The version of the last topology that the node accepted, in this or an earlier incarnation.
+    #[prost(uint64, tag = "21")]
+    pub last_topology: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Prepared {
@@ -217,6 +229,9 @@ pub struct Ack {
     /// The sender's topology version, if it is the leader.
     #[prost(uint64, optional, tag = "7")]
     pub leader_topology: ::core::option::Option<u64>,
+    /// The index of the log entry that set the voters.
+    #[prost(uint64, tag = "8")]
+    pub members_version: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Prepare {
@@ -241,6 +256,12 @@ pub struct NodeHealth {
     /// A master that is up but not serving.
     #[prost(bool, tag = "5")]
     pub waiting: bool,
+    /// Its link to a master is not up.
+    #[prost(bool, tag = "6")]
+    pub detached: bool,
+    /// It has never had its shard's data.
+    #[prost(bool, tag = "7")]
+    pub empty: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Health {

@@ -45,6 +45,9 @@ pub struct Sentinel {
     /// Whether it was asked to give up its vote. Set only when a sentinel describes itself.
     #[prost(bool, tag = "6")]
     pub is_retired: bool,
+    /// Its `zone` setting. Set only when a sentinel describes itself.
+    #[prost(string, tag = "7")]
+    pub zone: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct HelloRequest {
@@ -82,6 +85,9 @@ pub struct HelloReply {
     /// As in Directory.
     #[prost(message, repeated, tag = "9")]
     pub addresses: ::prost::alloc::vec::Vec<super::super::control::v1::HostAddress>,
+    /// How many of the members vote.
+    #[prost(uint32, tag = "10")]
+    pub voter_count: u32,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct JoinReply {}
@@ -306,7 +312,8 @@ pub mod raft_client {
                 .insert(GrpcMethod::new("slotward.raft.v1.Raft", "Form"));
             self.inner.unary(req, path, codec).await
         }
-        /// Returns the peer's identity and group membership. Called before forming or joining a group.
+        /// Returns the peer's identity and group membership. Called before forming or joining a group, and by a
+        /// node before it attaches.
         pub async fn hello(
             &mut self,
             request: impl tonic::IntoRequest<super::HelloRequest>,
@@ -394,7 +401,8 @@ pub mod raft_server {
             &self,
             request: tonic::Request<super::RaftMessage>,
         ) -> std::result::Result<tonic::Response<super::RaftMessage>, tonic::Status>;
-        /// Returns the peer's identity and group membership. Called before forming or joining a group.
+        /// Returns the peer's identity and group membership. Called before forming or joining a group, and by a
+        /// node before it attaches.
         async fn hello(
             &self,
             request: tonic::Request<super::HelloRequest>,

@@ -33,9 +33,7 @@ impl DirectorySender {
         let book = self.group.addresses();
         let is_direct =
             self.reported.as_ref().is_some_and(|(address, ip)| book.record(address, *ip));
-        message.directory = Some(Directory {
-            addresses: if is_direct { book.recent() } else { Vec::new() },
-            sentinels: self.group.standalone_addresses(),
-        });
+        let addresses = if is_direct { book.recent() } else { Vec::new() };
+        message.directory = Some(Directory { addresses, ..self.group.directory() });
     }
 }

@@ -94,6 +94,10 @@ pub(crate) struct SentinelView {
     pub(crate) name: Option<GroupId>,
     /// For each peer, the time since its last reply and whether it is considered down.
     pub(crate) liveness: BTreeMap<RaftId, (Duration, bool)>,
+    /// The zones that the sentinels have announced.
+    pub(crate) zones: BTreeMap<RaftId, String>,
+    /// The connected nodes that ignore this topology, each with the version of its own.
+    pub(crate) nodes_ahead: BTreeMap<NodeId, u64>,
     /// The hosts that clients cannot reach by name yet.
     pub(crate) stale_hosts: BTreeSet<String>,
     /// The peers that have reached this process.
@@ -108,9 +112,14 @@ impl SentinelView {
     /// Whether the leader and a majority of the voters are reachable. Having a leader is not
     /// enough: a partitioned leader still considers itself the leader.
     pub(crate) fn has_quorum(&self) -> bool {
-        let is_down = |id: &RaftId| self.liveness.get(id).is_some_and(|(_, down)| *down);
-        let reachable = self.group.voters.iter().filter(|id| !is_down(id)).count();
-        self.group.leader.is_some_and(|id| !is_down(&id)) && reachable > self.group.voters.len() / 2
+        let reachable = self.group.voters.iter().filter(|id| !self.is_down(**id)).count();
+        self.group.leader.is_some_and(|id| !self.is_down(id))
+            && reachable > self.group.voters.len() / 2
+    }
+
+    /// Whether this sentinel is considered unreachable.
+    pub(crate) fn is_down(&self, id: RaftId) -> bool {
+        self.liveness.get(&id).is_some_and(|(_, down)| *down)
     }
 }
 
@@ -131,7 +140,10 @@ enum Message {
         was_idle: bool,
     },
     SentinelView(oneshot::Sender<SentinelView>),
-    RemoveUnreachable,
+    /// Removes this unreachable sentinel, or all of them.
+    RemoveUnreachable(Option<RaftId>),
+    /// The gRPC addresses of possible members.
+    PeerHints(Vec<String>),
     SetRetired(bool),
     Timing(Timing),
     Propose(Entry, oneshot::Sender<Result<(), String>>),
@@ -202,10 +214,16 @@ impl Control {
         }
     }
 
-    /// Removes unreachable sentinels from the group, if this one is the leader.
-    pub(crate) async fn remove_unreachable(&self) {
+    /// Removes the unreachable sentinels, or `only` that one, if this one is the leader.
+    pub(crate) async fn remove_unreachable(&self, only: Option<RaftId>) {
         // Fails only when the task has ended.
-        let _ = self.inbox.send(Message::RemoveUnreachable).await;
+        let _ = self.inbox.send(Message::RemoveUnreachable(only)).await;
+    }
+
+    /// Makes this sentinel look for its group at these gRPC addresses.
+    pub(crate) async fn add_peer_hints(&self, addresses: Vec<String>) {
+        // Fails only when the task has ended.
+        let _ = self.inbox.send(Message::PeerHints(addresses)).await;
     }
 
     /// Makes this sentinel give up its vote, or take it back.
@@ -459,7 +477,10 @@ impl Task {
                     self.step(event);
                 }
             }
-            Message::RemoveUnreachable => self.remove_unreachable(),
+            Message::RemoveUnreachable(only) => self.remove_unreachable(only),
+            Message::PeerHints(addresses) => {
+                addresses.iter().for_each(|address| self.context.group.add_peer_hint(address));
+            }
             Message::SetRetired(is_retired) => self.context.group.set_retired(is_retired),
             Message::Timing(timing) => self.context.timing = Some(timing),
             Message::Propose(entry, reply) => {
@@ -511,12 +532,12 @@ impl Task {
         }
     }
 
-    fn remove_unreachable(&self) {
+    fn remove_unreachable(&self, only: Option<RaftId>) {
         let group = self.context.group.clone();
         let peers = &self.context.peers;
         let status = group.status();
-        let unreachable: BTreeSet<RaftId> =
-            status.members.keys().copied().filter(|id| peers.liveness_of(*id).1).collect();
+        let named = status.members.keys().copied().filter(|id| only.is_none_or(|only| only == *id));
+        let unreachable: BTreeSet<RaftId> = named.filter(|id| peers.liveness_of(*id).1).collect();
         if !status.is_leader || unreachable.is_empty() {
             return;
         }
@@ -560,6 +581,7 @@ impl Task {
         }
         // Nodes trust the features in any acknowledgement that counts voters, so these come first.
         self.update_features();
+        self.step(SentinelEvent::MembersVersion(status.members_version));
         self.step(SentinelEvent::Leader { leader, voters });
     }
 
@@ -669,6 +691,8 @@ impl Task {
             liveness: group.members.keys().map(liveness).collect(),
             history: self.context.group.history(),
             uncommitted_events: Vec::new(),
+            zones: self.context.group.zones(),
+            nodes_ahead: self.machine.nodes_ahead(),
             stale_hosts: self.context.group.addresses().stale_hosts(),
             greeted_by: self.context.group.greeted_by().clone(),
             nodes: topology.nodes.keys().filter_map(status).collect(),

@@ -3,11 +3,13 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use slotward_redis_sentinel::{Report, Role, Survey};
 use slotward_resp::Value;
-use slotward_topology::{Phase, Shard, Topology};
+use slotward_topology::{Fitness, Phase, Shard, Topology};
+use slotward_types::{NodeId, host_port};
 use tokio::task::JoinSet;
 
 use super::Discovery;
@@ -53,7 +55,9 @@ impl Discovery {
         // or changed its address, and should rejoin as a replica. It refuses if it has data of its
         // own.
         let seed = (monitor.host.clone(), monitor.port);
-        if shard.phase == Phase::Served && !addresses.iter().any(|(address, _)| *address == seed) {
+        if may_lead_to_member(monitor, view, shard)
+            && !addresses.iter().any(|(address, _)| *address == seed)
+        {
             addresses.push((seed, "REJOIN"));
         }
         let is_due = |address: &Address| {
@@ -118,6 +122,15 @@ impl Discovery {
             _ => Ok(()),
         }
     }
+}
+
+/// Whether the configured address may be that of a member without its directory. A name moves on to
+/// a member's replacement. An IP address may have gone to an unrelated server, so it counts only
+/// while a member is missing.
+pub(super) fn may_lead_to_member(monitor: &Monitor, view: &SentinelView, shard: &Shard) -> bool {
+    let is_name = host_port::unbracket(&monitor.host).parse::<IpAddr>().is_err();
+    let is_missing = |node: &NodeId| view.fitness(*node) == Fitness::Down;
+    shard.phase == Phase::Served && (is_name || shard.members.iter().any(is_missing))
 }
 
 /// Whether nodes are registered at this address, and none of them is connected.

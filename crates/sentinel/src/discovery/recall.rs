@@ -5,11 +5,11 @@
 use std::collections::BTreeSet;
 
 use slotward_client::recall::{Proof, recall};
-use slotward_topology::{Phase, Topology};
 use tokio::task::JoinSet;
 
-use super::adopt::Address;
+use super::adopt::{Address, may_lead_to_member};
 use crate::config::Monitor;
+use crate::control::SentinelView;
 
 /// The tasks for one group. They end when this is dropped.
 #[derive(Default)]
@@ -20,8 +20,8 @@ pub(super) struct Recalls {
 
 impl Recalls {
     /// Follows the group's members and the monitor's password.
-    pub(super) fn update(&mut self, monitor: &Monitor, topology: &Topology) {
-        let addresses = addresses(monitor, topology);
+    pub(super) fn update(&mut self, monitor: &Monitor, view: &SentinelView) {
+        let addresses = addresses(monitor, view);
         let proof = Proof::Login(monitor.user.clone(), monitor.password.clone());
         if self.targets.as_ref().is_some_and(|(old, login)| *old == addresses && *login == proof) {
             return;
@@ -40,11 +40,13 @@ impl Recalls {
     }
 }
 
-/// The members' addresses, and the configured one, whose name may lead to a member's replacement.
-fn addresses(monitor: &Monitor, topology: &Topology) -> BTreeSet<Address> {
+/// The members' addresses, and the configured one if it may lead to a member.
+fn addresses(monitor: &Monitor, view: &SentinelView) -> BTreeSet<Address> {
+    let topology = &view.topology;
     let Some(shard) = topology.plain_group(&monitor.name) else { return BTreeSet::new() };
     let members = shard.members.iter().filter_map(|id| topology.nodes.get(id));
     let members = members.map(|node| (node.host.clone(), node.port_for(monitor.tls.is_some())));
-    let configured = (shard.phase == Phase::Served).then(|| (monitor.host.clone(), monitor.port));
+    let configured =
+        may_lead_to_member(monitor, view, shard).then(|| (monitor.host.clone(), monitor.port));
     members.chain(configured).collect()
 }

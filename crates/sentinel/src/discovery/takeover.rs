@@ -104,7 +104,7 @@ impl Discovery {
             let monitor =
                 Monitor { user: current.user, password: current.password, ..monitor.clone() };
             let Some(view) = self.control.view().await else { return };
-            recalls.update(&monitor, &view.topology);
+            recalls.update(&monitor, &view);
             let ownership = Ownership::of(&view.topology, &monitor.name);
             let is_changing = match &ownership {
                 Ownership::Shard(shard) => shard.phase == Phase::New,

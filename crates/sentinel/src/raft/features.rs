@@ -26,6 +26,7 @@ const FILE: &str = "features";
 pub(super) struct AnnouncedFeatures {
     by_member: BTreeMap<RaftId, Features>,
     keys_serials: BTreeMap<RaftId, u64>,
+    zones: BTreeMap<RaftId, String>,
     /// The last known features common to all members.
     common: Features,
     on_disk: Features,
@@ -62,16 +63,25 @@ impl Group {
             features: Features::ALL.0,
             keys_serial,
             is_retired: self.is_retired(),
+            zone: self.inner.zone.clone(),
             ..self.me().into()
         }
     }
 
-    /// Records a peer's announced features and key serial.
+    /// Records a peer's announced features, key serial and zone.
     pub(super) fn record_features(&self, sentinel: &Sentinel) {
         if let Ok(member) = Member::try_from(sentinel.clone()) {
             self.announced().by_member.insert(raft_id(&member), Features(sentinel.features));
             self.announced().keys_serials.insert(raft_id(&member), sentinel.keys_serial);
+            self.announced().zones.insert(raft_id(&member), sentinel.zone.clone());
         }
+    }
+
+    /// The zones that the members have announced.
+    pub(crate) fn zones(&self) -> BTreeMap<RaftId, String> {
+        let mut zones = self.announced().zones.clone();
+        zones.insert(self.raft_id(), self.inner.zone.clone());
+        zones
     }
 
     /// Records the features and term from a hello reply.
@@ -87,6 +97,9 @@ impl Group {
                     let own_id = Sentinel::from(self.me()).id;
                     let is_listed = reply.members.iter().any(|member| member.id == own_id);
                     self.inner.is_excluded.store(!is_listed, Ordering::Relaxed);
+                    if !is_listed {
+                        self.retire_if_replaced(reply);
+                    }
                 }
             }
         }
@@ -176,6 +189,7 @@ impl Group {
             let mut announced = self.announced();
             announced.by_member.retain(|id, _| members.contains_key(id) || known.contains(id));
             announced.keys_serials.retain(|id, _| members.contains_key(id));
+            announced.zones.retain(|id, _| members.contains_key(id));
             if members.is_empty() {
                 return;
             }

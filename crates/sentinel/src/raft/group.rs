@@ -12,6 +12,7 @@ use openraft::errors::{ClientWriteError, Fatal, RaftError};
 use openraft::{Config, ServerState, SnapshotPolicy};
 use slotward_auth::Connector;
 use slotward_failover::Entry;
+use slotward_proto::control::Directory;
 use slotward_topology::Topology;
 use slotward_types::NodeId;
 use tokio::sync::watch;
@@ -25,6 +26,7 @@ use super::machine::{OnApplied, StateMachine};
 use super::membership::{KnownPeers, is_running};
 use super::network::Network;
 use super::pace;
+use super::retirement::Retirement;
 use super::{Member, Proposal, Raft, RaftId, RaftOutcome, TypeConfig, WalError, ledger};
 use crate::addresses::AddressBook;
 use crate::config::EmbeddedMode;
@@ -42,14 +44,16 @@ pub(crate) struct GroupConfig {
     pub(crate) me: Member,
     /// The directory for the log and snapshots. Must exist.
     pub(crate) dir: PathBuf,
-    /// The gRPC addresses of all members, this one included; empty if they find each other.
+    /// The gRPC addresses of the first members; empty if they find each other.
     pub(crate) peers: BTreeSet<String>,
     /// The gRPC addresses of the seed sentinels.
     pub(crate) seeds: BTreeSet<String>,
     /// Opens connections to other members.
     pub(crate) connector: Connector,
-    /// Whether sentinels that are not among `peers` may belong to the group.
-    pub(crate) open_membership: bool,
+    /// Whether sentinels that are not among `peers` may take part in forming the group.
+    pub(crate) open_formation: bool,
+    /// This sentinel's zone, or empty.
+    pub(crate) zone: String,
     /// Set if this sentinel, and so every member, is embedded in a data node.
     pub(crate) embedded: Option<EmbeddedMode>,
     /// Whether peers are discovered through the monitored masters.
@@ -117,6 +121,8 @@ pub(crate) struct Status {
     pub(crate) members: BTreeMap<RaftId, Member>,
     /// The voting members.
     pub(crate) voters: BTreeSet<RaftId>,
+    /// The index of the log entry that set the members.
+    pub(crate) members_version: u64,
     /// Whether this member waits for its disk, so that its view may be outdated.
     pub(crate) is_disk_stalled: bool,
 }
@@ -139,8 +145,8 @@ pub(super) struct Inner {
     me: Member,
     raft_id: RaftId,
     addresses: Arc<AddressBook>,
-    /// Whether an operator has asked this sentinel to give up its vote.
-    pub(super) is_retired: AtomicBool,
+    pub(super) zone: String,
+    pub(super) retirement: Mutex<Retirement>,
     /// Whether the leader has said that this sentinel is not a member. Its own log may disagree, if
     /// that was restored from an old copy.
     pub(super) is_excluded: AtomicBool,
@@ -148,7 +154,7 @@ pub(super) struct Inner {
     pub(super) greeted_by: Mutex<BTreeSet<RaftId>>,
     pub(super) peers: BTreeSet<String>,
     pub(super) seeds: BTreeSet<String>,
-    pub(super) open_membership: bool,
+    pub(super) open_formation: bool,
     pub(super) embedded: Option<EmbeddedMode>,
     pub(super) discovers_via_masters: bool,
     pub(super) quorum: usize,
@@ -220,13 +226,14 @@ impl Group {
         let inner = Inner {
             me: config.me,
             addresses: config.addresses,
-            is_retired: AtomicBool::new(false),
+            zone: config.zone,
+            retirement: Mutex::new(Retirement::read(&config.dir)),
             is_excluded: AtomicBool::new(false),
             greeted_by: Mutex::default(),
             raft_id,
             peers: config.peers,
             seeds: config.seeds,
-            open_membership: config.open_membership,
+            open_formation: config.open_formation,
             embedded: config.embedded,
             discovers_via_masters: config.discovers_via_masters,
             announced: Mutex::new(AnnouncedFeatures::read(&config.dir)),
@@ -348,16 +355,17 @@ impl Group {
         &self.inner.addresses
     }
 
-    /// The addresses of all members, unless they are embedded. Learners serve clients too, so nodes
-    /// must report to them.
-    pub(crate) fn standalone_addresses(&self) -> Vec<String> {
+    /// The group and, unless they are embedded, the addresses of all its members. Learners serve
+    /// clients too, so nodes must report to them.
+    pub(crate) fn directory(&self) -> Directory {
         let status = self.inner.status.borrow();
-        status
-            .members
-            .values()
-            .filter(|_| self.inner.embedded.is_none())
-            .map(Member::full_address)
-            .collect()
+        let standalone = status.members.values().filter(|_| self.inner.embedded.is_none());
+        Directory {
+            addresses: Vec::new(),
+            sentinels: standalone.map(Member::full_address).collect(),
+            members_version: status.members_version,
+            group: self.name().map(|name| name.to_string()).unwrap_or_default(),
+        }
     }
 }
 
@@ -419,6 +427,7 @@ fn watch_status(raft: &Raft, log: LogStore, failure: Failure) -> watch::Receiver
                     term: metrics.current_term,
                     members: membership.nodes().map(|(id, node)| (*id, node.clone())).collect(),
                     voters: membership.voter_ids().collect(),
+                    members_version: metrics.membership_config.log_id().map_or(0, |id| id.index()),
                 }
             };
             tx.send_if_modified(|old| {

@@ -126,8 +126,7 @@ impl Group {
     }
 
     fn record_peer(&self, member: Member, is_direct: bool) {
-        let is_allowed = self.inner.open_membership || self.inner.peers.contains(&member.grpc);
-        if member.id != self.me().id && is_allowed {
+        if member.id != self.me().id {
             self.lock_known_peers().record_peer(member, is_direct);
         }
     }
@@ -151,11 +150,14 @@ impl Group {
 
     /// Whether this sentinel is a full member under its current address, or has finished retiring.
     pub(crate) fn is_settled(&self) -> bool {
-        if self.is_retired() {
-            return !self.status().voters.contains(&self.raft_id());
-        }
-        self.is_full_member(self.raft_id(), self.me())
-            && !self.inner.is_excluded.load(Ordering::Relaxed)
+        let has_its_place = if self.is_retired() {
+            let status = self.status();
+            !status.voters.contains(&self.raft_id())
+                && status.members.get(&self.raft_id()) == Some(self.me())
+        } else {
+            self.is_full_member(self.raft_id(), self.me())
+        };
+        has_its_place && !self.inner.is_excluded.load(Ordering::Relaxed)
     }
 
     /// Whether the sentinel is a member at this address and, unless embedded, a voter.
@@ -215,9 +217,21 @@ impl Group {
             }
             return Ok(());
         }
-        if !self.inner.open_membership && !self.inner.peers.contains(&member.grpc) {
-            let why = format!("{} is not among this group's peers", member.grpc);
-            return Err(ProposeError::Unknown(why));
+        // Embedded sentinels join as learners. Voters are selected later.
+        self.add_member(member, self.inner.embedded.is_none()).await
+    }
+
+    /// Adds a member or updates its address. It gets a vote if it `wants_vote`, or if the member
+    /// that it replaces had one.
+    pub(super) async fn add_member(
+        &self,
+        member: Member,
+        wants_vote: bool,
+    ) -> Result<(), ProposeError> {
+        let status = self.status();
+        let id = raft_id(&member);
+        if !wants_vote && status.members.get(&id) == Some(&member) {
+            return Ok(());
         }
         if id != self.raft_id() && (member.grpc == self.me().grpc || member.resp == self.me().resp)
         {
@@ -232,8 +246,7 @@ impl Group {
             })
             .map(|(old, _)| *old)
             .collect();
-        // Embedded sentinels join as learners. Voters are selected later.
-        let may_vote = self.inner.embedded.is_none() || !predecessors.is_disjoint(&status.voters);
+        let may_vote = wants_vote || !predecessors.is_disjoint(&status.voters);
         let remaining = status.voters.difference(&predecessors).copied();
         let voters: BTreeSet<RaftId> = remaining.chain(may_vote.then_some(id)).collect();
         if voters.len() > VOTERS_MAX {
@@ -287,7 +300,9 @@ impl Group {
         }
         self.ensure_running_majority(&voters).await?;
         tracing::info!(count = failed_ids.len(), "removing unreachable sentinels from the group");
-        self.change_members(ChangeMembers::ReplaceAllVoters(voters)).await?;
+        if voters != self.status().voters {
+            self.change_members(ChangeMembers::ReplaceAllVoters(voters)).await?;
+        }
         let listed: BTreeSet<RaftId> =
             self.status().members.into_keys().filter(|id| failed_ids.contains(id)).collect();
         if listed.is_empty() {
@@ -344,6 +359,7 @@ impl Group {
             conflict_log: RateLimitedLog::new(Duration::from_secs(10)),
         };
         loop {
+            self.store_retirement().await;
             self.start_if_planned().await;
             let status = self.status();
             if self.is_settled() && status.leader.is_some() && !self.is_superseded(status.term) {
@@ -508,10 +524,16 @@ impl Group {
         }
     }
 
+    /// Whether this sentinel may take part in forming the group.
+    fn is_founder(&self, member: &Member) -> bool {
+        self.inner.open_formation || self.inner.peers.contains(&member.grpc)
+    }
+
     /// Returns the formation quorum: the configured quorum, and at least a majority of the known
     /// sentinels.
     fn formation_quorum(&self, present: usize) -> usize {
-        let known = self.known_peers().iter().map(raft_id).collect::<BTreeSet<_>>().len() + 1;
+        let founders = self.known_peers().into_iter().filter(|peer| self.is_founder(peer));
+        let known = founders.map(|peer| raft_id(&peer)).collect::<BTreeSet<_>>().len() + 1;
         let all = known.max(self.inner.peers.len()).max(present);
         self.inner.quorum.max(all / 2 + 1)
     }
@@ -523,8 +545,20 @@ impl Group {
             round.wait_log.info(|| "waiting for a member of the group to reply".to_owned());
             return;
         }
+        // Its majority would not have to overlap with one of the listed peers.
+        if !self.inner.peers.is_empty() && !self.inner.peers.contains(&self.me().grpc) {
+            let me = &self.me().resp;
+            round.wait_log.info(|| {
+                format!(
+                    "{me} is not among its peers, so it waits for their group. If they are gone, \
+                     add it with `slotward cluster add {me}` or `slotward cluster replace`"
+                )
+            });
+            return;
+        }
+        let founders = replies.values().filter(|(member, _)| self.is_founder(member));
         let mut members: BTreeMap<RaftId, Member> =
-            replies.values().map(|(member, _)| (raft_id(member), member.clone())).collect();
+            founders.map(|(member, _)| (raft_id(member), member.clone())).collect();
         members.insert(self.raft_id(), self.me().clone());
         let present: BTreeSet<RaftId> = members.keys().copied().collect();
         if present != round.present {
@@ -542,8 +576,8 @@ impl Group {
             });
             return;
         }
-        let is_alone = members.len() == 1 && self.inner.open_membership;
-        let is_complete = !self.inner.open_membership && members.len() == self.inner.peers.len();
+        let is_alone = members.len() == 1 && self.inner.open_formation;
+        let is_complete = !self.inner.open_formation && members.len() == self.inner.peers.len();
         let settle_time = match () {
             () if self.inner.embedded.is_some() => Duration::ZERO,
             () if is_alone => SINGLE_MEMBER_DELAY,

@@ -86,6 +86,7 @@ impl From<&Member> for wire::Sentinel {
             features: 0,
             keys_serial: 0,
             is_retired: false,
+            zone: String::new(),
         }
     }
 }
@@ -109,7 +110,7 @@ impl TryFrom<wire::Sentinel> for Member {
 }
 
 /// Whether `text` is a valid `host:port`.
-fn is_address(text: &str) -> bool {
+pub(crate) fn is_address(text: &str) -> bool {
     let host_byte = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.:[]%".contains(&byte);
     host_port::split(text).is_some_and(|(host, port)| {
         (1..=256).contains(&host.len())

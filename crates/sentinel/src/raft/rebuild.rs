@@ -41,6 +41,8 @@ impl Group {
         let fresh = GroupId(u128::from_le_bytes(slotward_system::random_bytes()?));
         let name = self.name().or(peer_group).unwrap_or(fresh);
         self.bind_to_group(name).await?;
+        // It is about to be the only voter.
+        self.set_retired(false);
 
         let local = self.inner.machine.topology();
         let is_newer = local.version > node_topology.version && !local.is_behind(&node_topology);

@@ -148,6 +148,7 @@ impl RaftService for Group {
             sentinel: Some(self.local_identity()),
             group_features: self.features().0,
             term: status.term,
+            voter_count: status.voters.len() as u32,
             initialized: !group.is_empty(),
             members: status.members.values().map(Sentinel::from).collect(),
             leader_id: leader.map(|member| Sentinel::from(member).id).unwrap_or_default(),
@@ -168,8 +169,7 @@ impl RaftService for Group {
         let is_retired = request.get_ref().is_retired;
         let member = Member::try_from(request.into_inner())
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
-        let outcome =
-            if is_retired { self.demote(raft_id(&member)).await } else { self.admit(member).await };
+        let outcome = if is_retired { self.demote(member).await } else { self.admit(member).await };
         outcome.map_err(|error| match error {
             ProposeError::NotLeader => Status::failed_precondition(error.to_string()),
             other => Status::unavailable(other.to_string()),

@@ -45,8 +45,10 @@ pub(crate) enum FollowUp {
     Close,
     /// Request a failover if a majority can commit it, then reply.
     FailOver(FailoverRequest),
-    /// Remove unreachable sentinels from the Raft group.
-    RemoveUnreachable,
+    /// Remove this unreachable sentinel from the Raft group, or all of them.
+    RemoveUnreachable(Option<crate::raft::RaftId>),
+    /// Look for the Raft group at these gRPC addresses.
+    Join(Vec<String>),
     /// Give up this sentinel's vote, or take it back.
     SetRetired(bool),
     /// Apply these timing settings.

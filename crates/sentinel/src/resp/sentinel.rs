@@ -16,7 +16,7 @@ use super::commands::{Call, FollowUp, HandlerResult, section, text};
 use super::table::{ADMIN, AUDITED, Row, TABLE};
 use super::watched;
 use crate::control::{SentinelView, now};
-use crate::raft::{Member, raft_id};
+use crate::raft::{Member, is_address, raft_id};
 use crate::status;
 
 /// The subcommands.
@@ -78,11 +78,25 @@ pub(super) static SUBCOMMANDS: &[Row] = &[
     ),
     Row::new("slaves", 3, ADMIN, ("2.8.0", "Describes a master's replicas."), replicas),
     Row::new(
+        "slotward-forget",
+        3,
+        AUDITED,
+        ("7.2.0", "On the leader, removes the unreachable sentinel with this ID."),
+        forget,
+    ),
+    Row::new(
         "slotward-history",
         -2,
         ADMIN,
         ("7.2.0", "Returns the cluster history as JSON, filtered by SINCE (Unix ms) and COUNT."),
         history,
+    ),
+    Row::new(
+        "slotward-join",
+        -3,
+        AUDITED,
+        ("7.2.0", "Looks for this sentinel's group at these gRPC addresses."),
+        join,
     ),
     Row::new(
         "slotward-rekey",
@@ -291,9 +305,34 @@ fn reset(call: &mut Call<'_>) -> HandlerResult {
     let pattern = &call.args[2];
     let reset = call.server.watched.with(|state| state.monitor.reset(now(), pattern));
     call.reply.integer((matched + reset) as i64);
-    if matched > 0 {
-        call.follow_up = FollowUp::RemoveUnreachable;
+    // Operators know that name from Redis, and a cluster's shards have others.
+    if matched > 0 || (&pattern[..] == b"mymaster" && call.view.topology.slots_assigned() > 0) {
+        call.follow_up = FollowUp::RemoveUnreachable(None);
     }
+    Ok(())
+}
+
+fn forget(call: &mut Call<'_>) -> HandlerResult {
+    let group = &call.view.group;
+    if !group.is_leader {
+        return Err("ERR this sentinel is not the leader".into());
+    }
+    let named = group.members.iter().find(|(_, member)| member.id.as_bytes() == &call.args[2][..]);
+    let (&id, _) = named.ok_or("ERR no member has this ID")?;
+    if !call.view.is_down(id) {
+        return Err("ERR that sentinel is running: send it SENTINEL SLOTWARD-VOTER NO".into());
+    }
+    call.follow_up = FollowUp::RemoveUnreachable(Some(id));
+    call.reply.ok();
+    Ok(())
+}
+
+fn join(call: &mut Call<'_>) -> HandlerResult {
+    let address =
+        |index| text(&call.args[index]).filter(|text| is_address(text)).map(str::to_owned);
+    let addresses: Option<Vec<String>> = (2..call.args.len()).map(address).collect();
+    call.follow_up = FollowUp::Join(addresses.ok_or("ERR an address must be host:port")?);
+    call.reply.ok();
     Ok(())
 }
 
@@ -385,8 +424,7 @@ fn majority(view: &SentinelView) -> usize {
 
 /// Counts the reachable voters, including this sentinel.
 fn usable(view: &SentinelView) -> usize {
-    let down = |id| view.liveness.get(id).is_some_and(|(_, down)| *down);
-    view.group.voters.iter().filter(|id| !down(*id)).count()
+    view.group.voters.iter().filter(|id| !view.is_down(**id)).count()
 }
 
 fn master_fields(view: &SentinelView, shard: &Shard) -> Fields {
@@ -409,7 +447,9 @@ fn replica_fields(view: &SentinelView, shard: &Shard, node: &Node) -> Fields {
     let name = format!("{}:{}", node.host, node.port);
     let mut fields = common_fields(view, &name, node, "slave", status);
     let beat = status.and_then(|status| status.heartbeat.as_ref());
-    let up = beat.is_some_and(|beat| matches!(beat.link, LinkState::Up | LinkState::Syncing));
+    // Clients read from a replica whose link is `ok`.
+    let up =
+        view.fitness(node.id).has_data() && beat.is_some_and(|beat| beat.link == LinkState::Up);
     let idle_time = status.map_or(0, |status| status.since_heartbeat.0);
     let master = view.topology.nodes.get(&shard.master.node);
     fields.extend([

@@ -417,7 +417,8 @@ impl Connection {
                     reply.error(NO_MAJORITY);
                 }
             }
-            FollowUp::RemoveUnreachable => self.server.control.remove_unreachable().await,
+            FollowUp::RemoveUnreachable(only) => self.server.control.remove_unreachable(only).await,
+            FollowUp::Join(addresses) => self.server.control.add_peer_hints(addresses).await,
             FollowUp::SetRetired(is_retired) => self.server.control.set_retired(is_retired).await,
             FollowUp::SetTiming(timing) => self.server.control.set_timing(timing).await,
             FollowUp::Release(group, epoch) => {

@@ -74,6 +74,8 @@ fn status(byte: u8, role: NodeRole, offset: u64) -> NodeStatus {
             indexing: false,
             disk: slotward_failover::DiskStatus::Healthy,
             ahead: false,
+            sentinels: Vec::new(),
+            last_topology: 12,
         }),
         since_heartbeat: Millis(40),
         connected: true,
@@ -116,6 +118,8 @@ fn view() -> SentinelView {
     };
     SentinelView {
         fencing: Default::default(),
+        zones: BTreeMap::new(),
+        nodes_ahead: BTreeMap::new(),
         topology: Arc::new(topology),
         nodes: BTreeMap::from([
             (id(1), status(1, NodeRole::Master, 500)),
@@ -128,6 +132,7 @@ fn view() -> SentinelView {
             term: 5,
             members: (1..=3).map(|n| (n.into(), member(n))).collect(),
             voters: BTreeSet::from([1, 2, 3]),
+            members_version: 1,
             is_disk_stalled: false,
         },
         name: Some(crate::raft::GroupId(7)),

@@ -5,7 +5,7 @@ mod lost;
 
 use slotward_metrics::Exposition;
 use slotward_metrics::sentinel as metrics;
-use slotward_topology::Shard;
+use slotward_topology::Fitness;
 
 use crate::control::SentinelView;
 use crate::status;
@@ -28,7 +28,8 @@ impl ShardMetrics {
             let serves = status::shard_state(view, shard) == "ok";
             out.add(&metrics::SHARD_SERVING, &[name], flag(serves));
             out.add(&metrics::SHARD_REPLICAS, &[name], shard.replicas().count() as f64);
-            out.add(&metrics::SHARD_PROMOTABLE, &[name], count_promotable(view, shard) as f64);
+            let promotable = shard.replicas().filter(|id| view.fitness(*id) == Fitness::Promotable);
+            out.add(&metrics::SHARD_PROMOTABLE, &[name], promotable.count() as f64);
             out.add(&metrics::SHARD_EPOCH, &[name], shard.epoch.0 as f64);
             out.add(&metrics::SHARD_SLOTS, &[name], shard.slots.count() as f64);
             out.add(&metrics::LOST_BYTES, &[name], lost.get(id).copied().unwrap_or(0) as f64);
@@ -39,12 +40,9 @@ impl ShardMetrics {
             let address = format!("{}:{}", node.host, node.port);
             out.add(&metrics::NODE_ONLINE, &[&address, shard], flag(online));
         }
+        for verdict in view.layout().verdicts().iter().filter(|verdict| !verdict.has_all_nodes) {
+            let labels = [verdict.domain.kind.name(), verdict.domain.name];
+            out.add(&metrics::SURVIVES_LOSS, &labels, flag(verdict.losses.is_empty()));
+        }
     }
-}
-
-/// Counts the reachable in-sync replicas.
-fn count_promotable(view: &SentinelView, shard: &Shard) -> usize {
-    let members = shard.in_sync.members.iter().filter(|member| member.node != shard.master.node);
-    let online = members.filter_map(|member| view.nodes.get(&member.node));
-    online.filter(|status| status.connected && !status.sdown).count()
 }

@@ -68,6 +68,7 @@ impl NodeMachine {
         };
         let shard = self.shard().map(|shard| shard.id);
         let promise = self.effective_state();
+        let last_topology = self.topology.as_ref().or(self.config.last_topology.as_ref());
         Heartbeat {
             from: self.member(),
             seq: self.seq,
@@ -87,6 +88,8 @@ impl NodeMachine {
             indexing: data.indexing,
             disk: data.disk,
             ahead: self.is_ahead(now),
+            sentinels: self.sentinels.iter().copied().collect(),
+            last_topology: last_topology.map_or(0, |topology| topology.version),
             topology: self.topology.as_ref().map_or(0, |topology| topology.version),
         }
     }

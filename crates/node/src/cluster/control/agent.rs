@@ -1,7 +1,9 @@
 //! The task that owns the node's state machine. All input arrives through one channel, so no lock
 //! is needed.
 
+mod outage;
 mod recovery;
+mod sentinels;
 mod state_changes;
 
 use std::collections::BTreeMap;
@@ -32,6 +34,7 @@ use super::emptied::EmptyShardTracker;
 use super::orders::{self, DataPlaneControl, Order};
 use super::orphans::Orphans;
 use super::proposals::{can_commit, propose_with_retry};
+use super::roster::{self, Identity, Members, Refusal, Roster};
 use super::state_file::StateFile;
 use super::streams::{self, Proposal, Sentinel, Stream};
 use super::takeover::Deposed;
@@ -65,8 +68,10 @@ pub(super) enum Input {
     Event(NodeEvent),
     /// A stream to the sentinel at this address opened. Carries its outgoing queue.
     StreamOpened(SentinelId, Arc<str>, mpsc::Sender<NodeMessage>),
-    /// The stream closed.
-    StreamClosed(SentinelId),
+    /// The stream to this address closed, or could not be opened.
+    StreamClosed(Arc<str>),
+    /// This sentinel has answered at this address. Requests whether to attach to it.
+    Identified(Arc<str>, Identity, oneshot::Sender<Option<Refusal>>),
     /// A client's change request, with the client's identity.
     Change(ClusterChange, String, oneshot::Sender<Result<String, ClusterChangeError>>),
     /// Requests the cluster status from the sentinels.
@@ -94,8 +99,10 @@ pub(super) enum Input {
     /// The settings changed, and possibly this node's registration with the given sentinel group.
     /// The sender is dropped once the change is visible locally.
     Announce(Option<SentinelGroup>, std::sync::mpsc::Sender<()>),
-    /// Replaces the list of sentinels.
+    /// Replaces the seeds.
     Sentinels(Vec<SentinelAddress>),
+    /// More addresses to try, if no sentinel answers.
+    SentinelHints(Vec<SentinelAddress>),
     /// Requests shutdown. The sender is notified when the process may exit.
     Stop(oneshot::Sender<()>),
     /// Shutdown was aborted.
@@ -125,7 +132,7 @@ pub(super) struct AgentParams {
     pub(super) config: NodeConfig,
     /// This node's desired registration.
     pub(super) myself: Registration,
-    pub(super) sentinels: Vec<Sentinel>,
+    pub(super) roster: Roster,
     pub(super) inbox: (mpsc::UnboundedSender<Input>, mpsc::UnboundedReceiver<Input>),
 }
 
@@ -133,9 +140,12 @@ struct Agent {
     node: Arc<Node>,
     machine: NodeMachine,
     myself: Registration,
-    sentinels: Vec<Sentinel>,
-    /// The task that maintains each sentinel's stream, by address.
-    stream_tasks: BTreeMap<Arc<str>, tokio::task::AbortHandle>,
+    roster: Roster,
+    /// The members as they are, or are about to be, on disk.
+    stored_members: watch::Sender<Members>,
+    outage: outage::Outage,
+    /// The client for each address, and the task that maintains its stream.
+    stream_tasks: BTreeMap<Arc<str>, (Sentinel, tokio::task::AbortHandle)>,
     inbox_tx: mpsc::UnboundedSender<Input>,
     streams: BTreeMap<SentinelId, Stream>,
     orders: mpsc::UnboundedSender<Order>,
@@ -166,15 +176,8 @@ struct Agent {
 
 /// Runs the node's side of the control plane until shutdown. Must be called inside a `LocalSet`.
 pub(super) async fn run(params: AgentParams) {
-    let AgentParams {
-        node,
-        file,
-        topology_path,
-        config,
-        myself,
-        sentinels,
-        inbox: (inbox_tx, inbox),
-    } = params;
+    let AgentParams { node, file, topology_path, config, myself, roster, inbox: (inbox_tx, inbox) } =
+        params;
     let me = file.member();
     let data_plane = DataPlaneControl::new(Arc::clone(&node), me);
     if let Some(topology) = &config.last_topology {
@@ -195,6 +198,9 @@ pub(super) async fn run(params: AgentParams) {
     let (accepted_topology, topology_rx) =
         watch::channel(config.last_topology.clone().unwrap_or_default());
     slotward_tasks::spawn_local(topology_file::run_writer(topology_path.clone(), topology_rx));
+    let (stored_members, members_rx) = watch::channel(roster.members().clone());
+    let members_path = roster::path(node.live.load().settings.own_port());
+    slotward_tasks::spawn_local(sentinels::write_members(members_path, members_rx));
     let mut agent = Agent {
         file,
         topology_path,
@@ -206,7 +212,9 @@ pub(super) async fn run(params: AgentParams) {
         machine: NodeMachine::new(clock::boot_now(), config),
         node,
         myself,
-        sentinels: Vec::new(),
+        roster,
+        stored_members,
+        outage: outage::Outage::default(),
         stream_tasks: BTreeMap::new(),
         inbox_tx,
         streams: BTreeMap::new(),
@@ -221,7 +229,7 @@ pub(super) async fn run(params: AgentParams) {
         effects: Vec::new(),
         is_released: false,
     };
-    agent.connect_to(sentinels);
+    agent.connect();
     handle_inputs(agent, inbox).await;
 }
 
@@ -306,18 +314,9 @@ impl Agent {
             self.log_stale_sentinels();
             self.save_abandoned_keys();
             self.maintain_rollbacks();
-            self.discover_sentinels();
-        }
-    }
-
-    /// Connects to the members that `sentinels` omits. Leases and failovers need a majority of all.
-    fn discover_sentinels(&mut self) {
-        let all =
-            self.node.cluster.directory.with_discovered(&self.node.live.load().settings.sentinels);
-        let Some(all) = all else { return };
-        let names = all.iter().map(|address| format!("{}:{}", address.host, address.grpc_port));
-        if names.ne(self.sentinels.iter().map(|sentinel| &**sentinel.name())) {
-            self.on_input(Input::Sentinels(all));
+            self.follow_members();
+            self.rebuild_lost_group(now);
+            self.advise_on_outage(now);
         }
     }
 
@@ -359,23 +358,21 @@ impl Agent {
     fn on_input(&mut self, input: Input) {
         match input {
             Input::Event(event) => self.on_event(event),
+            Input::Identified(address, identity, to) => {
+                // The task may have been ended.
+                let _closed = to.send(self.admit(address, identity));
+            }
             Input::StreamOpened(id, address, outbox) => {
-                self.streams.insert(id, Stream::new(address, outbox));
-                self.step(NodeEvent::SentinelUp(id));
+                self.on_stream_opened(id, Stream::new(address, outbox));
             }
-            Input::StreamClosed(id) => {
-                self.streams.remove(&id);
-                self.step(NodeEvent::SentinelDown(id));
-            }
+            Input::StreamClosed(address) => self.on_stream_closed(&address),
             Input::Sentinels(addresses) => {
-                let connector =
-                    self.node.network.security.connector(&self.node.live.load().settings);
-                let sentinels = addresses.iter().filter_map(|address| {
-                    Sentinel::new(address, connector.clone())
-                        .inspect_err(|error| tracing::warn!("sentinel {address}: {error:#}"))
-                        .ok()
-                });
-                self.connect_to(sentinels.collect());
+                self.roster.set_seeds(addresses);
+                self.connect();
+            }
+            Input::SentinelHints(addresses) => {
+                self.roster.set_hints(addresses);
+                self.connect();
             }
             Input::Change(change, by, to) => self.on_change(change, by, to),
             Input::Propose(entry) => {
@@ -464,6 +461,12 @@ impl Agent {
         {
             stream.on_ack(ack.seq);
         }
+        // A new voter misses the nodes soon after it has joined, so this cannot wait for a tick.
+        if matches!(event, NodeEvent::FromSentinel(..))
+            && self.node.cluster.directory.take_members_changed()
+        {
+            self.follow_members();
+        }
         if let NodeEvent::HistoryEnded { epoch, end } = event {
             self.report_discarded_writes(epoch, end);
         }
@@ -477,38 +480,6 @@ impl Agent {
         }
         self.perform(NodeEffect::Release(released));
         Ok(())
-    }
-
-    /// Maintains streams to exactly these sentinels.
-    fn connect_to(&mut self, sentinels: Vec<Sentinel>) {
-        let is_listed = |name: &Arc<str>| sentinels.iter().any(|sentinel| sentinel.name() == name);
-        self.stream_tasks.retain(|name, task| {
-            let should_keep = is_listed(name);
-            if !should_keep {
-                task.abort();
-            }
-            should_keep
-        });
-        let removed_ids: Vec<SentinelId> = self
-            .streams
-            .iter()
-            .filter(|(_, open)| !is_listed(&open.address))
-            .map(|(id, _)| *id)
-            .collect();
-        for id in removed_ids {
-            self.on_input(Input::StreamClosed(id));
-        }
-        let me = self.machine.member();
-        for sentinel in &sentinels {
-            let sentinel = sentinel.clone();
-            let inbox = self.inbox_tx.clone();
-            let directory = Arc::clone(&self.node.cluster.directory);
-            self.stream_tasks.entry(Arc::clone(sentinel.name())).or_insert_with(|| {
-                slotward_tasks::spawn_local(sentinel.maintain_stream(me, directory, inbox))
-                    .abort_handle()
-            });
-        }
-        self.sentinels = sentinels;
     }
 
     fn step(&mut self, event: NodeEvent) {
@@ -581,6 +552,8 @@ impl Agent {
                 self.is_released = true;
                 // The file may not exist.
                 let _absent = key_store().remove(&self.topology_path);
+                let _absent =
+                    std::fs::remove_file(roster::path(self.node.live.load().settings.own_port()));
                 self.order(Order::Release(released));
             }
             NodeEffect::Halt(id) => self.order(Order::Halt(id)),
@@ -738,7 +711,8 @@ impl Agent {
             }
             if let (Entry::Register(registration), Outcome::Rejected(Rejected::StaleIncarnation)) =
                 (&entry, &outcome)
-                && let Some(topology) = sentinels[0].topology(streams::REQUEST_TIMEOUT).await
+                && let Some(sentinel) = sentinels.first()
+                && let Some(topology) = sentinel.topology(streams::REQUEST_TIMEOUT).await
                 && let Some(newer_node) = topology
                     .nodes
                     .get(&registration.member.node)
@@ -748,16 +722,6 @@ impl Agent {
             }
             drop(inbox.send(Input::Event(NodeEvent::Proposed(id, outcome))));
         });
-    }
-
-    /// Returns the sentinels: first those that answer, then those that are only connected.
-    fn sentinels_connected_first(&self) -> Vec<Sentinel> {
-        let mut all = self.sentinels.clone();
-        all.sort_by_key(|sentinel| {
-            let stream = self.streams.values().find(|stream| stream.address == *sentinel.name());
-            (stream.is_none(), stream.is_some_and(Stream::is_silent))
-        });
-        all
     }
 
     /// Tells `then` whether the sentinels can commit an entry now. Open streams do not prove that:

@@ -5,9 +5,11 @@
 //!
 //! **Invariant:** a node is not taken over if it replicates a master outside the group (so it is
 //! never promoted in that master's place), or if it has its own data while the group has a master.
-//! The exception is a member that has restarted without its data directory.
+//! The exception is a member that has restarted without its data directory, or with a snapshot of
+//! the group.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use slotward_node_base::services::release_marker;
@@ -48,15 +50,20 @@ pub(super) async fn check_join(
         }
         None if replaces_wiped_member(node, sentinel_group, &topology) => Ok(false),
         None if shard.is_some() && changes::has_keys(node) => Err(format!(
-            "ERR this node is a master with its own data, and {name} already has a master"
+            "ERR this node is a master with its own data, and {name} already has a master. If it is \
+             unrelated, remove the member that had its address with `slotward cluster remove`. To \
+             replace its data with the group's, send it REPLICAOF. To replace the group's data with \
+             its own, send the sentinels SENTINEL REMOVE and SENTINEL MONITOR"
         )),
         None => Ok(shard.is_none()),
     }
 }
 
-/// Whether the node has the address of a member. Any keys then come from clients that mistook it
-/// for the master, and would do so for as long as it refused. The full sync saves them to a
-/// rollback file.
+/// Whether the node has the address of a member, and brought no data but the group's. Other keys then
+/// come from clients that mistook it for the master, and would do so for as long as it refused. The
+/// full sync saves them to a rollback file.
+///
+/// A server that has loaded other data may just have been given a freed address.
 fn replaces_wiped_member(node: &Node, sentinel_group: &SentinelGroup, topology: &Topology) -> bool {
     let settings = &node.live.load().settings;
     let Some(shard) = topology.plain_group(&sentinel_group.name) else { return false };
@@ -65,7 +72,12 @@ fn replaces_wiped_member(node: &Node, sentinel_group: &SentinelGroup, topology: 
     let has_my_address = |id: &NodeId| {
         topology.nodes.get(id).is_some_and(|member| member.host == host && member.port == port)
     };
-    !release_marker::has_release_marker(settings) && shard.members.iter().any(has_my_address)
+    let has_loaded_keys =
+        node.persistence.loading.current().progress.keys.load(Ordering::Relaxed) > 0;
+    let has_group_data = node.replication.shard_epoch().is_some_and(|(id, _)| id == shard.id);
+    !release_marker::has_release_marker(settings)
+        && (!has_loaded_keys || has_group_data)
+        && shard.members.iter().any(has_my_address)
 }
 
 /// Fetches the sentinels' newest topology. A majority must reply, because a managed node serves

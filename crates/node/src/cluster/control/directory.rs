@@ -18,7 +18,8 @@ const STATE: (&str, &str) = ("slotward-node-", ".state");
 const LOCK: (&str, &str) = ("slotward-node-", ".lock");
 /// The other per-port files, such as the sentinel group, embedded sentinel, local topology and
 /// cluster-wide state.
-const PER_PORT_FILES: [(&str, &str); 10] = [
+const PER_PORT_FILES: [(&str, &str); 11] = [
+    ("slotward-members-", ""),
     ("slotward-last-backup-", ""),
     ("slotward-keys-", ""),
     ("slotward-password-", ""),

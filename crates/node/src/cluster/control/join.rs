@@ -35,7 +35,8 @@ use super::proposals::propose_with_retry;
 use super::sentinel_group::SentinelGroup;
 use super::streams::{Proposal, Sentinel};
 use super::{
-    Authority, ClusterChange, ControlHandle, DIR, NODE_STOPPING, announced_host, registration,
+    Authority, ClusterChange, ControlHandle, DIR, NODE_STOPPING, announced_host, announced_port,
+    registration,
 };
 use crate::cluster::control::Control;
 use crate::node::Node;
@@ -45,6 +46,9 @@ const BUSY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum time that an incoming request waits for the group lock.
 const LOCK_TIMEOUT: Duration = Duration::from_millis(200);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// Maximum wait for a node to register after the handshake.
+const REGISTER_TIMEOUT: Duration = Duration::from_secs(3);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum time that commands are paused while the node changes its authority.
 const PAUSE_MAX: Millis = Millis(3000);
@@ -57,7 +61,7 @@ pub struct EmbeddedSentinelConfig {
     pub dir: PathBuf,
     /// The announced host of the node and the sentinel.
     pub host: String,
-    /// The node's client port.
+    /// The node's announced client port.
     pub port: u16,
     /// The listening port, which is the cluster bus port.
     pub grpc_port: u16,
@@ -194,6 +198,7 @@ pub async fn meet(
             }
         }
     }
+    let (host, port) = announced_address(node, &host, port).await.unwrap_or((host, port));
     let result = control.change(ClusterChange::Meet { host, port, cport }).await;
     result.map_err(|error| error.text)
 }
@@ -209,14 +214,33 @@ async fn is_registered(node: &Node, host: &str, port: u16) -> bool {
     if known.met {
         return true;
     }
-    let query_id = async {
+    // A node that cannot be asked is presumed to be the registered one.
+    query_id(node, host, port).await.is_none_or(|id| id == known.id)
+}
+
+/// The ID of the node that answers at this address.
+async fn query_id(node: &Node, host: &str, port: u16) -> Option<NodeId> {
+    let query = async {
         let stream = node.connect(node.live.load().settings.tls_cluster, host, port).await.ok()?;
         let mut peer = node.log_in(stream).await.ok()?;
         let reply = peer.request_text(&["SLOTWARD", "BUS"]).await.ok()?;
         reply.split_once(' ')?.0.parse::<NodeId>().ok()
     };
-    // A node that cannot be asked is presumed to be the registered one.
-    timeout(CONNECT_TIMEOUT, query_id).await.ok().flatten().is_none_or(|id| id == known.id)
+    timeout(CONNECT_TIMEOUT, query).await.ok().flatten()
+}
+
+/// The address under which the node at this one has registered. It may announce a host name, or a
+/// published port.
+async fn announced_address(node: &Node, host: &str, port: u16) -> Option<(String, u16)> {
+    let id = query_id(node, host, port).await?;
+    let deadline = Instant::now() + REGISTER_TIMEOUT;
+    while Instant::now() < deadline {
+        if let Some(known) = node.cluster.slot_map.load().topology().nodes.get(&id) {
+            return Some((known.host.clone(), known.port));
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+    None
 }
 
 /// The outcome of the handshake.
@@ -263,16 +287,18 @@ async fn join_with(
     let mut peer = node.log_in(stream).await.map_err(to_join_error)?;
     let me = node.cluster.slot_map.load().me().ok_or_else(|| NODE_STOPPING.to_owned())?.to_string();
     let mut argv = vec!["SLOTWARD".to_owned(), "MEET".to_owned(), me, ip];
-    argv.extend(own_group.iter().flat_map(SentinelGroup::to_args));
+    argv.extend(own_group.iter().flat_map(|group| group.to_args(node)));
     let reply = peer.request_text(&argv).await.map_err(to_join_error)?;
     if reply == MYSELF {
         return Ok(JoinOutcome::Myself);
     }
+    let argv: Vec<String> = reply.split(' ').map(str::to_owned).collect();
+    let peer_group = SentinelGroup::from_args(&argv)?;
     if own_group.is_none() {
-        let argv: Vec<String> = reply.split(' ').map(str::to_owned).collect();
-        join(node, &mut own_group, SentinelGroup::from_args(&argv)?).await?;
+        join(node, &mut own_group, peer_group).await?;
         return Ok(JoinOutcome::SameGroup);
     }
+    super::send_to_agent(node, Input::SentinelHints(peer_group.sentinels));
     // Either node's address may have changed, so the sentinels must find their leader first.
     let reply = peer.request_text(&["SLOTWARD", "BUS"]).await.unwrap_or_default();
     let (id, bus_port) = reply.split_once(' ').unwrap_or_default();
@@ -325,11 +351,14 @@ pub async fn on_meet(
                 "ERR the two nodes belong to clusters with different sentinel groups".to_owned()
             );
         }
-        (Some(_), _) => {}
+        (Some(_), Some(peer_group)) => {
+            super::send_to_agent(node, Input::SentinelHints(peer_group.sentinels));
+        }
+        (Some(_), None) => {}
         (None, Some(peer_group)) => join(node, &mut own_group, peer_group).await?,
         (None, None) => bootstrap_group(node, &mut own_group, own_ip).await?,
     }
-    Ok(own_group.iter().flat_map(SentinelGroup::to_args).collect::<Vec<_>>().join(" "))
+    Ok(own_group.iter().flat_map(|group| group.to_args(node)).collect::<Vec<_>>().join(" "))
 }
 
 /// Bootstraps a group with this node's sentinel as its first member, and joins it.
@@ -414,7 +443,7 @@ fn start_sentinel(
     let config = EmbeddedSentinelConfig {
         dir: Path::new(DIR).join(format!("slotward-sentinel-{port}")),
         host,
-        port,
+        port: announced_port(&settings),
         grpc_port: settings
             .bus_port()
             .context("the cluster bus would have a port above 65535: set cluster-port")?,

@@ -25,6 +25,7 @@ mod plane;
 mod proposals;
 mod release;
 mod replacement;
+mod roster;
 mod sentinel_group;
 mod state_file;
 mod streams;
@@ -64,13 +65,13 @@ use orders::DataPlaneControl;
 pub(crate) use own_state::settings_cache_path;
 pub use plane::Control;
 pub use release::leave_sentinels;
+use roster::Roster;
 pub use sentinel_group::{SentinelGroup, SentinelHellos};
 use slotward_node_base::platform::clock;
 use slotward_node_base::services::clients::Client;
 use slotward_node_base::services::pause::Paused;
 use slotward_node_base::services::release_marker::{has_release_marker, is_released};
 use state_file::StateFile;
-use streams::Sentinel;
 pub use versions::{HasVersion, check_shared_state};
 
 /// Maximum lag at which a replica is proposed for the in-sync set.
@@ -327,7 +328,7 @@ fn start_authority(node: &Arc<Node>, sentinel_group: Option<&SentinelGroup>) -> 
 }
 
 /// Handles a group announcement from sentinels that monitor this node. A node with configured
-/// sentinels ignores it; any other joins one group permanently. A master with its own data refuses
+/// sentinels takes only their addresses from it; any other joins one group permanently. A master with its own data refuses
 /// to rejoin a shard, which would overwrite that data.
 ///
 /// # Errors
@@ -340,6 +341,7 @@ pub async fn join_sentinels(
     let settings = node.live.load().settings.clone();
     let was_released = has_release_marker(&settings);
     if !settings.sentinels.is_empty() && !was_released {
+        send_to_agent(node, Input::SentinelHints(sentinel_group.sentinels));
         return Ok(());
     }
     if settings.cluster_enabled {
@@ -351,7 +353,10 @@ pub async fn join_sentinels(
     }
     let mut own_group = Control::of(node).sentinel_group.lock().await;
     if let Some(known) = &*own_group {
-        if (&known.group, &known.name) != (&sentinel_group.group, &sentinel_group.name) {
+        // A group that was rebuilt from nothing has a new name.
+        let is_own =
+            [&known.group, &node.cluster.directory.group()].contains(&&sentinel_group.group);
+        if !is_own || known.name != sentinel_group.name {
             return Err(format!(
                 "ERR this node belongs to the shard {} of the sentinels' group {}",
                 known.name, known.group
@@ -487,10 +492,13 @@ fn connect(
     {
         tracing::warn!("cannot read the rollback directory: {error}");
     }
+    // Without the file, the seeds still lead to the group.
+    let stored = std::fs::read_to_string(roster::path(node.live.load().settings.own_port()));
+    let roster = Roster::new(sentinels.to_vec(), &stored.unwrap_or_default());
     let config = NodeConfig {
         last_topology: topology_file::read(&topology_path).filter(has_same_shard).map(Arc::new),
         registration,
-        sentinel_count: u32::try_from(sentinels.len())?,
+        sentinel_count: u32::try_from(roster.size())?,
         state: file.state(),
         history_epoch: saved.map_or(Epoch(0), |(_, epoch)| epoch),
         lag_bytes_max: LAG_BYTES_MAX,
@@ -502,18 +510,10 @@ fn connect(
             node.replication.replicas.without_tools().len()
         },
     };
-    let connector = node.network.security.connector(&node.live.load().settings);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let sentinels = {
-        let _guard = runtime.enter();
-        sentinels
-            .iter()
-            .map(|at| Sentinel::new(at, connector.clone()))
-            .collect::<anyhow::Result<Vec<_>>>()?
-    };
     let node = Arc::clone(node);
     let inbox = (to_agent.clone(), inbox);
-    let params = AgentParams { node, file, topology_path, config, myself, sentinels, inbox };
+    let params = AgentParams { node, file, topology_path, config, myself, roster, inbox };
     std::thread::Builder::new()
         .name("control".to_owned())
         .spawn(move || {

@@ -3,9 +3,11 @@
 //! Every node computes the same result from the sentinels' broadcasts, so no coordination is
 //! needed.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use slotward_topology::{Health, Liveness, Shard, ShardId, Topology};
+use slotward_topology::survival::{Layout, ShardLayout};
+use slotward_topology::{Fitness, Health, Shard, ShardId, Topology};
 use slotward_types::{Millis, NodeId};
 
 /// Minimum time without replicas before a migration: they may only be restarting.
@@ -19,8 +21,8 @@ pub(super) struct Orphans {
 
 impl Orphans {
     /// Returns the orphaned master that `me` should replicate, if `me` is selected. Candidates come
-    /// from the masters with the most replicas, which keep at least `barrier`. A different zone
-    /// from the orphan's is preferred, then the lowest id.
+    /// from the masters with the most promotable replicas, which keep at least `barrier`. A different
+    /// zone from the orphan's is preferred, then the lowest id.
     pub(super) fn migration_target(
         &mut self,
         now: Millis,
@@ -29,14 +31,13 @@ impl Orphans {
         health: &Health,
         barrier: usize,
     ) -> Option<NodeId> {
-        let is_online = |node: &NodeId| health.of(*node).liveness == Liveness::Online;
-        let replicas = |shard: &Shard| shard.replicas().filter(is_online).count();
+        let fitness = |node: NodeId| topology.fitness(health, node);
         let is_orphan = |shard: &&Shard| {
-            // A master that never had replicas is not orphaned.
+            // A master that never had replicas is not orphaned, nor is one whose replica is syncing.
             !shard.slots.is_empty()
                 && shard.members.len() > 1
-                && is_online(&shard.master.node)
-                && replicas(shard) == 0
+                && fitness(shard.master.node).is_running()
+                && !shard.replicas().any(|node| fitness(node).is_running())
         };
         let orphans: Vec<&Shard> = topology.shards.values().filter(is_orphan).collect();
         self.orphaned_since.retain(|id, _| orphans.iter().any(|shard| shard.id == *id));
@@ -46,24 +47,43 @@ impl Orphans {
         let orphan = orphans
             .iter()
             .find(|shard| now.since(self.orphaned_since[&shard.id]) >= ORPHAN_GRACE)?;
-        let most_replicas = topology.shards.values().map(replicas).max()?;
-        if most_replicas < 2 || most_replicas <= barrier {
-            return None;
-        }
-        let donors = topology.shards.values().filter(|shard| replicas(shard) == most_replicas);
         let zone = |node: &NodeId| topology.nodes.get(node).map_or("", |node| &node.zone);
         let orphan_zone = zone(&orphan.master.node);
-        let replicas = donors.flat_map(Shard::replicas);
-        let is_same_zone = |node: &NodeId| !orphan_zone.is_empty() && zone(node) == orphan_zone;
-        let selected = replicas.filter(is_online).min_by_key(|node| (is_same_zone(node), *node))?;
+        let mut candidates = Vec::new();
+        for donor in
+            topology.shards.values().filter(|shard| fitness(shard.master.node).is_running())
+        {
+            let promotable: Vec<NodeId> =
+                donor.replicas().filter(|node| fitness(*node) == Fitness::Promotable).collect();
+            if promotable.len() <= barrier.max(1) {
+                continue;
+            }
+            for node in promotable.iter().filter(|node| is_spare(topology, health, donor, **node)) {
+                let is_same_zone = !orphan_zone.is_empty() && zone(node) == orphan_zone;
+                candidates.push((Reverse(promotable.len()), is_same_zone, *node));
+            }
+        }
+        let (_, _, selected) = candidates.into_iter().min()?;
         (selected == me).then_some(orphan.master.node)
     }
+}
+
+/// Whether the shard survives as much without this replica as with it.
+fn is_spare(topology: &Topology, health: &Health, shard: &Shard, replica: NodeId) -> bool {
+    let layout = |without: Option<NodeId>| {
+        let fitness = |node| {
+            if Some(node) == without { Fitness::Removed } else { topology.fitness(health, node) }
+        };
+        let shard = ShardLayout::new(topology, shard, |node| (fitness(node), Vec::new()));
+        Layout { shards: vec![shard], voters: Vec::new() }
+    };
+    layout(Some(replica)).new_risks(&layout(None)).is_empty()
 }
 
 #[cfg(test)]
 pub(super) mod tests {
     use slotward_topology::{
-        ClientEndpoints, InSyncSet, Member, Node, NodeHealth, NodeKind, Phase, SlotRanges,
+        ClientEndpoints, InSyncSet, Liveness, Member, Node, NodeHealth, NodeKind, Phase, SlotRanges,
     };
     use slotward_types::{Epoch, Incarnation};
 
@@ -91,19 +111,45 @@ pub(super) mod tests {
         (shard.id, shard)
     }
 
-    fn migrations(shards: &[&[u8]], failed: &[u8], barrier: usize) -> Vec<(u8, u8)> {
-        migrations_among(BTreeMap::new(), shards, failed, barrier)
+    fn node(number: u8, zone: &str) -> Node {
+        Node {
+            id: id(number),
+            incarnation: Incarnation(1),
+            host: format!("h{number}"),
+            port: 1,
+            tls_port: 0,
+            cport: 1,
+            kind: NodeKind::Cluster,
+            met: true,
+            zone: zone.to_owned(),
+            priority: 100,
+            for_clients: ClientEndpoints::default(),
+            config_epoch: Epoch(0),
+            safety: Default::default(),
+        }
     }
 
-    /// The migrations five seconds after the nodes in `failed` went down.
+    fn migrations(shards: &[&[u8]], failed: &[u8], barrier: usize) -> Vec<(u8, u8)> {
+        migrations_among("", shards, failed, barrier)
+    }
+
+    /// The migrations five seconds after the nodes in `failed` went down. `zones` has a letter for
+    /// each node. Nodes from 10 on are not in sync.
     fn migrations_among(
-        nodes: BTreeMap<NodeId, Node>,
+        zones: &str,
         shards: &[&[u8]],
         failed: &[u8],
         barrier: usize,
     ) -> Vec<(u8, u8)> {
         let shards = shards.iter().zip(1..).map(|(members, number)| shard(number, members));
-        let topology = Topology { shards: shards.collect(), nodes, ..Topology::default() };
+        let zone =
+            |number: u8| zones.get(usize::from(number) - 1..usize::from(number)).unwrap_or("");
+        let nodes = (1..20).map(|number| (id(number), node(number, zone(number)))).collect();
+        let mut topology = Topology { shards: shards.collect(), nodes, ..Topology::default() };
+        for shard in topology.shards.values_mut() {
+            let in_sync = shard.members.iter().filter(|node| **node < id(10));
+            shard.in_sync.members.extend(in_sync.map(|node| topology.nodes[node].member()));
+        }
         let lost = NodeHealth { liveness: Liveness::Failed, ..NodeHealth::default() };
         let health = Health(failed.iter().map(|node| (id(*node), lost)).collect());
         let selected = |me: u8| {
@@ -136,26 +182,21 @@ pub(super) mod tests {
 
     #[test]
     fn migration_prefers_another_zone() {
-        let node = |number: u8, zone: &str| Node {
-            id: id(number),
-            incarnation: Incarnation(1),
-            host: String::new(),
-            port: 1,
-            tls_port: 0,
-            cport: 1,
-            kind: NodeKind::Cluster,
-            met: true,
-            zone: zone.to_owned(),
-            priority: 100,
-            for_clients: ClientEndpoints::default(),
-            config_epoch: Epoch(0),
-            safety: Default::default(),
-        };
-        for (zones, want) in [("ababab", 4), ("aaaaaa", 4), ("abbabb", 5), ("      ", 4)] {
-            let zones = (1..).zip(zones.split("").filter(|zone| !zone.is_empty()));
-            let nodes = zones.map(|(number, zone)| (id(number), node(number, zone.trim())));
+        for (zones, want) in [("ababab", 4), ("aaaaaa", 4), ("abbabc", 5), ("", 4)] {
             let shards: &[&[u8]] = &[&[1, 2], &[3, 4, 5, 6]];
-            assert_eq!(migrations_among(nodes.collect(), shards, &[2], 1), [(want, 1)]);
+            assert_eq!(migrations_among(zones, shards, &[2], 1), [(want, 1)]);
         }
+    }
+
+    #[test]
+    fn a_donor_survives_as_much_as_before() {
+        assert_eq!(migrations(&[&[1, 2], &[3, 4, 10]], &[2], 1), [], "the other is not in sync");
+        assert_eq!(
+            migrations(&[&[1, 10], &[3, 4, 5]], &[], 1),
+            [],
+            "the orphan's replica is syncing"
+        );
+        let shards: &[&[u8]] = &[&[1, 2], &[3, 4, 5]];
+        assert_eq!(migrations_among("abaca", shards, &[2], 1), [(5, 1)], "4 is the copy elsewhere");
     }
 }

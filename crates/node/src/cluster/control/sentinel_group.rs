@@ -70,10 +70,15 @@ impl SentinelGroup {
         self.group != STATIC_GROUP
     }
 
-    /// The inverse of [`SentinelGroup::from_args`].
-    pub(super) fn to_args(&self) -> Vec<String> {
+    /// The arguments that lead another node to this group, as [`SentinelGroup::from_args`] reads
+    /// them. The seeds of `node` may all be gone, so they have the sentinels that it knows now.
+    pub(super) fn to_args(&self, node: &Node) -> Vec<String> {
+        let mut sentinels = node.cluster.directory.sentinels();
+        if self.is_embedded() || sentinels.is_empty() {
+            sentinels.clone_from(&self.sentinels);
+        }
         let mut words = vec![self.group.clone(), self.name.clone(), self.host.clone()];
-        words.extend(self.sentinels.iter().map(SentinelAddress::to_string));
+        words.extend(sentinels.iter().take(SENTINELS_MAX).map(SentinelAddress::to_string));
         words
     }
 

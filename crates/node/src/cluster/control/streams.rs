@@ -7,22 +7,25 @@ use std::time::{Duration, Instant};
 
 use slotward_auth::{Connector, Keyring};
 use slotward_config::SentinelAddress;
-use slotward_failover::{Entry, NodeEvent, Outcome, ToSentinel};
+use slotward_failover::{Entry, NodeEvent, Outcome, SentinelId, ToSentinel};
 use slotward_proto::control::control_client::ControlClient;
 use slotward_proto::control::{
     AuthAnnouncement, GetHistoryRequest, GetStatusRequest, GetTopologyRequest, NodeMessage,
     ProposeRequest, RebuildRequest, SentinelMessage,
 };
+use slotward_proto::raft::HelloRequest;
+use slotward_proto::raft::raft_client::RaftClient;
 use slotward_proto::{FromNode, FromSentinel};
-use slotward_topology::{Member, Topology};
+use slotward_topology::{GENERATION_STEP, Member, Topology};
 use slotward_types::Backoff;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::{Channel, Endpoint};
 
 use super::agent::Input;
 use super::lifeline::Lifeline;
+use super::roster::{Identity, Refusal};
 use crate::node::directory::Directory;
 
 /// Capacity of each sentinel's send queue. Excess messages are dropped, which is equivalent to late
@@ -52,6 +55,12 @@ const UNACKED_MAX: usize = 64;
 const SILENT_AFTER_HEARTBEATS: usize = 6;
 const RTT_SAMPLES: usize = 8;
 
+/// The interval between checks of an address at which the node does not attach. Well below the time
+/// after which a sentinel that has just joined would miss the node.
+const RECHECK_INTERVAL: Duration = Duration::from_millis(500);
+
+const ANONYMOUS: &str = "the sentinel did not identify itself";
+const FOREIGN_HINT: &str = "is not in this node's group, and is ignored until it is";
 const CLOSED_HINT: &str = "it closed the connection. If this persists, check masterauth, cluster-secret, tls-cluster and \
                       its protected-mode; its log has the cause";
 
@@ -119,7 +128,6 @@ pub(super) struct Sentinel {
 
 impl Sentinel {
     pub(super) fn new(address: &SentinelAddress, connector: Connector) -> anyhow::Result<Sentinel> {
-        let name = format!("{}:{}", address.host, address.grpc_port);
         let host = if address.host.contains(':') && !address.host.starts_with('[') {
             format!("[{}]", address.host)
         } else {
@@ -135,10 +143,15 @@ impl Sentinel {
         Ok(Sentinel {
             channel: open(),
             bulk_channel: open(),
-            name: name.into(),
+            name: Sentinel::name_of(address),
             lifeline_endpoint: Arc::new(idle),
             connector,
         })
+    }
+
+    /// The gRPC address of a sentinel with this address.
+    pub(super) fn name_of(address: &SentinelAddress) -> Arc<str> {
+        format!("{}:{}", address.host, address.grpc_port).into()
     }
 
     /// The sentinel's gRPC address.
@@ -158,7 +171,22 @@ impl Sentinel {
         let mut refused_since = None;
         let mut lifeline = Lifeline::default();
         while !inbox.is_closed() {
-            let result = self.run_stream(member, &directory, &inbox, &mut lifeline).await;
+            let result = match self.identify(&inbox).await {
+                Ok((id, None)) => {
+                    self.run_stream(id, member, &directory, &inbox, &mut lifeline).await
+                }
+                Ok((_, Some(refusal))) => {
+                    if refusal == Refusal::Foreign && logged_errors.insert(FOREIGN_HINT.to_owned())
+                    {
+                        tracing::warn!("sentinel {} {FOREIGN_HINT}", self.name);
+                    }
+                    tokio::time::sleep(RECHECK_INTERVAL).await;
+                    continue;
+                }
+                Err(status) => Err(status),
+            };
+            // The inbox closes only at shutdown.
+            let _result = inbox.send(Input::StreamClosed(Arc::clone(&self.name)));
             let is_refused =
                 result.as_ref().is_err_and(|status| status.code() == tonic::Code::AlreadyExists);
             refused_since = is_refused.then(|| refused_since.unwrap_or_else(Instant::now));
@@ -185,9 +213,36 @@ impl Sentinel {
         }
     }
 
-    /// Runs one stream until it closes. Returns an error if it could not be opened.
+    /// Asks who is at this address, and asks the agent whether to attach to it.
+    async fn identify(
+        &self,
+        inbox: &mpsc::UnboundedSender<Input>,
+    ) -> Result<(SentinelId, Option<Refusal>), tonic::Status> {
+        let mut client = RaftClient::new(self.channel.clone());
+        let reply = tokio::time::timeout(OPEN_TIMEOUT, client.hello(HelloRequest::default())).await;
+        let reply = reply.map_err(|_| tonic::Status::deadline_exceeded("timed out"))??.into_inner();
+        // A sentinel's Raft id is the start of its ID.
+        let id_of = |sentinel: &slotward_proto::raft::Sentinel| {
+            Some(SentinelId(u64::from_be_bytes(*sentinel.id.first_chunk()?)))
+        };
+        let id = reply.sentinel.as_ref().and_then(id_of);
+        let id = id.ok_or_else(|| tonic::Status::internal(ANONYMOUS))?;
+        let identity = Identity {
+            id,
+            members: reply.members.iter().filter_map(id_of).collect(),
+            generation: reply.term / GENERATION_STEP,
+            group: reply.group,
+        };
+        let (verdict_tx, verdict) = oneshot::channel();
+        drop(inbox.send(Input::Identified(Arc::clone(&self.name), identity, verdict_tx)));
+        Ok((id, verdict.await.map_err(|_| tonic::Status::aborted("the node is stopping"))?))
+    }
+
+    /// Runs one stream to the sentinel `id` until it closes. Returns an error if it could not be
+    /// opened.
     async fn run_stream(
         &self,
+        id: SentinelId,
         member: Member,
         directory: &Arc<Directory>,
         inbox: &mpsc::UnboundedSender<Input>,
@@ -195,7 +250,8 @@ impl Sentinel {
     ) -> Result<(), tonic::Status> {
         let (outbox, outgoing) = mpsc::channel::<NodeMessage>(OUTBOX_CAPACITY);
         outbox.try_send((&FromNode::Open(member)).into()).expect("the outbox is empty");
-        let mut client = ControlClient::new(self.channel.clone());
+        let client = ControlClient::new(self.channel.clone());
+        let mut client = client.max_decoding_message_size(TOPOLOGY_BYTES_MAX);
         let opening = client.attach(
             ReceiverStream::new(outgoing)
                 .map(announcer(Arc::clone(&self.connector.keyring), Arc::clone(directory))),
@@ -209,9 +265,9 @@ impl Sentinel {
             FromSentinel::try_from(message)
         };
         let welcome = welcome.await.map_err(timed_out)??.map(decode);
-        let Some(Ok(FromSentinel::Welcome(id))) = welcome else {
-            return Err(tonic::Status::internal("the sentinel did not identify itself"));
-        };
+        if !matches!(welcome, Some(Ok(FromSentinel::Welcome(welcomer))) if welcomer == id) {
+            return Err(tonic::Status::internal(ANONYMOUS));
+        }
         tracing::info!("connected to sentinel {}", self.name);
         let mut inbox_open =
             inbox.send(Input::StreamOpened(id, Arc::clone(&self.name), outbox)).is_ok();
@@ -222,7 +278,18 @@ impl Sentinel {
                 received = incoming.message() => received,
                 () = &mut renewal => break,
             };
-            let Ok(Some(message)) = received else { break };
+            let message = match received {
+                Ok(Some(message)) => message,
+                Err(status) if status.code() == tonic::Code::OutOfRange => {
+                    tracing::error!(
+                        "cannot receive from sentinel {}: {}",
+                        self.name,
+                        status.message()
+                    );
+                    break;
+                }
+                Ok(None) | Err(_) => break,
+            };
             let message = match decode(message) {
                 Ok(message) => message,
                 Err(error) => {
@@ -234,8 +301,6 @@ impl Sentinel {
             let Some(resolved) = message.resolve(&mut topology) else { break };
             inbox_open = inbox.send(Input::Event(NodeEvent::FromSentinel(id, resolved))).is_ok();
         }
-        // The inbox closes only at shutdown.
-        let _result = inbox.send(Input::StreamClosed(id));
         Ok(())
     }
 

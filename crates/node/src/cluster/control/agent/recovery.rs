@@ -66,11 +66,6 @@ impl Agent {
         });
     }
 
-    /// Whether streams are open to a majority of sentinels.
-    pub(super) fn has_sentinel_quorum(&self) -> bool {
-        self.streams.len() > self.sentinels.len() / 2
-    }
-
     /// Adjusts a sentinel's health report. Without a quorum, a suspected master is never declared
     /// failed or replaced, so it is marked as not serving.
     pub(super) fn adjusted_health(&self, health: &Arc<Health>) -> Arc<Health> {
@@ -91,11 +86,12 @@ impl Agent {
         let embedded = settings
             .bus_port()
             .filter(|_| Control::of(&self.node).sentinel_host.is_running())
-            .and_then(|grpc_port| {
+            .and_then(|bus_port| {
+                let published = Some(settings.cluster_announce_bus_port).filter(|port| *port > 0);
                 let address = SentinelAddress {
                     host: self.myself.host.clone(),
                     port: self.myself.port,
-                    grpc_port,
+                    grpc_port: published.unwrap_or(bus_port),
                 };
                 Sentinel::new(&address, self.node.network.security.connector(&settings)).ok()
             });
@@ -116,8 +112,8 @@ impl Agent {
         if !std::mem::replace(&mut self.was_ahead, is_ahead) && is_ahead {
             tracing::error!(
                 "the sentinels' topology is older than this node's: their directories were lost \
-                 or restored from old backups. The node keeps its data and ignores them. Run \
-                 `slotward cluster recover`; to use the node in another cluster instead, stop it \
+                 or restored from old backups. The node keeps its data and ignores them. Start all \
+                 nodes and, if this lasts, run `slotward cluster recover`; to use the node in another cluster instead, stop it \
                  and remove {}",
                 self.topology_path.display()
             );
