@@ -403,10 +403,34 @@ impl Access {
             .collect()
     }
 
-    /// Returns the cluster's nodes as reported by the first reachable node.
+    /// The nodes of the last discovery, other than the seeds.
+    pub fn known_nodes(&self) -> Vec<String> {
+        self.known.lock().iter().filter(|node| !self.cluster.contains(node)).cloned().collect()
+    }
+
+    /// Returns the cluster's nodes as reported by the first reachable node that knows them.
     pub fn nodes(&self) -> anyhow::Result<Vec<NodeLine>> {
         let (mut client, address) = self.connect_any()?;
-        let lines = self.parse_nodes_from(&address, &client.text(&["CLUSTER", "NODES"])?);
+        let mut lines = self.parse_nodes_from(&address, &client.text(&["CLUSTER", "NODES"])?);
+        // A node that is starting lists only itself, without slots.
+        let is_informed =
+            |lines: &[NodeLine]| lines.len() > 1 || lines.iter().any(|it| !it.slots.is_empty());
+        if !is_informed(&lines) {
+            let known = self.known_nodes();
+            let informed =
+                self.cluster.iter().chain(&known).filter(|it| **it != address).find_map(|other| {
+                    let text = self.connect(other).ok()?.text(&["CLUSTER", "NODES"]).ok()?;
+                    Some(self.parse_nodes_from(other, &text)).filter(|lines| is_informed(lines))
+                });
+            let Some(informed) = informed else {
+                // This fails while the node is loading.
+                return match client.call(&["PING"]) {
+                    Err(error) if error.has_code(ErrorCode::Loading) => Err(error.into()),
+                    _ => Ok(lines),
+                };
+            };
+            lines = informed;
+        }
         *self.known.lock() = lines.iter().map(|line| line.address.clone()).collect();
         Ok(lines)
     }

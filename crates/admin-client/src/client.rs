@@ -42,6 +42,16 @@ pub fn is_known(error: &anyhow::Error, known: KnownError) -> bool {
     has_reply(error, &|reply| known.matches(reply))
 }
 
+/// Has a node write these settings to its configuration file. The other lines may have edits that
+/// wait for a restart, and only a server that cannot do better rewrites them too.
+pub fn save_settings(client: &mut Client, names: &[&str]) -> Result<(), ClientError> {
+    match client.call(&[&["SLOTWARD", "REWRITE"], names].concat()) {
+        Err(error) if error.is(KnownError::Unsupported) => client.call(&["CONFIG", "REWRITE"]),
+        reply => reply,
+    }
+    .map(drop)
+}
+
 /// Parses an option that may contain arbitrary bytes, such as a password, using [`text_of`].
 pub fn any_bytes() -> impl TypedValueParser<Value = String> {
     OsStringValueParser::new().map(|word| text_of(word.as_bytes()))

@@ -7,6 +7,7 @@ use anyhow::{Context, bail, ensure};
 use clap::Args;
 use slotward_admin_client::access::Access;
 use slotward_admin_client::output::print_line;
+use slotward_topology::survival::{Domain, DomainKind, Loss};
 
 use super::CALL_TIMEOUT;
 use super::apply::is_same_address;
@@ -42,17 +43,31 @@ pub(super) fn shard_at<'r>(report: &'r Report, address: &str) -> Option<&'r Shar
         .find(|shard| shard.members.iter().any(|node| is_same_address(&node.address, address)))
 }
 
+/// Returns the reason why the sentinels need this member, if any. One of fewer than three may stop
+/// while the others are up, since waiting would not help.
+pub(crate) fn majority_obstacle(report: &Report, address: &str) -> Option<String> {
+    let layout = report.layout();
+    let all = layout.voters.len();
+    let up = layout.voters.iter().filter(|voter| voter.is_up).count();
+    let is_needed = up < all && layout.losses(process(report, address)).contains(&Loss::Majority);
+    report
+        .quorum_problem()
+        .or_else(|| is_needed.then(|| format!("only {up} of {all} sentinels are up")))
+}
+
+/// The member at this address, as it announces itself.
+fn process<'a>(report: &'a Report, address: &'a str) -> Domain<'a> {
+    let nodes = report.nodes().map(|node| &node.address);
+    let mut addresses = nodes.chain(report.sentinels.iter().map(|one| &one.address));
+    let name = addresses.find(|it| is_same_address(it, address)).map_or(address, String::as_str);
+    Domain { kind: DomainKind::Process, name }
+}
+
 /// Returns the reason why this member must keep running, if any. A master without replicas and a
 /// single sentinel may stop, since waiting would not help.
 pub(super) fn obstacle(report: &Report, address: &str) -> Option<String> {
-    if let Some(problem) = report.quorum_problem() {
+    if let Some(problem) = majority_obstacle(report, address) {
         return Some(problem);
-    }
-    let voters = Vec::from_iter(report.sentinels.iter().filter(|one| one.voter));
-    let up = voters.iter().filter(|one| !one.down).count();
-    let is_voter = voters.iter().any(|one| !one.down && is_same_address(&one.address, address));
-    if is_voter && up < voters.len() && up - 1 <= voters.len() / 2 {
-        return Some(format!("only {up} of {} sentinels are up", voters.len()));
     }
     let shard = shard_at(report, address)?;
     let (master, replicas) = shard.members.split_first()?;
@@ -63,7 +78,12 @@ pub(super) fn obstacle(report: &Report, address: &str) -> Option<String> {
     if successors.peek().is_some() && successors.all(|node| node.indexing == Some(true)) {
         return Some(format!("the replicas of {} are building search indexes", shard.name));
     }
-    let is_needed = !replicas.is_empty() && !replicas.iter().any(NodeReport::can_take_over);
+    let layout = report.layout();
+    let losses = layout.losses(process(report, address));
+    // A master that stops hands over before its own sentinel stops.
+    let is_lost = losses.contains(&Loss::Shard(&shard.name)) && !losses.contains(&Loss::Majority);
+    let is_needed =
+        !replicas.is_empty() && (is_lost || !replicas.iter().any(NodeReport::can_take_over));
     is_needed.then(|| format!("no replica can take over {}", shard.name))
 }
 

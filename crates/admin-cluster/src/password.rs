@@ -17,7 +17,7 @@ use clap::Args;
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 use sha2::{Digest, Sha256};
 use slotward_admin_client::access::Access;
-use slotward_admin_client::client::{Client, ClientError, any_bytes};
+use slotward_admin_client::client::{Client, ClientError, any_bytes, save_settings};
 use slotward_admin_client::progress::Progress;
 use slotward_admin_client::stop;
 use slotward_resp::Value;
@@ -387,11 +387,13 @@ impl Rotation<'_> {
         }
         let config_file = field(&info, "config_file").unwrap_or_default().to_owned();
         let acl_file = setting(client, "aclfile").unwrap_or_default();
-        for (file, command) in [(config_file, ["CONFIG", "REWRITE"]), (acl_file, ["ACL", "SAVE"])] {
-            if file.is_empty() {
-                continue;
-            }
-            self.progress.note(&match client.call(&command) {
+        for file in [&config_file, &acl_file].into_iter().filter(|file| !file.is_empty()) {
+            let saved = if *file == config_file {
+                save_settings(client, &["user", "requirepass", "masterauth"])
+            } else {
+                client.call(&["ACL", "SAVE"]).map(drop)
+            };
+            self.progress.note(&match saved {
                 Ok(_) => format!("{node} has rewritten {file}"),
                 Err(error) => {
                     format!("Warning: the files of {node} may still have the old password: {error}")

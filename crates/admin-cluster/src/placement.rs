@@ -1,4 +1,4 @@
-//! Replica placement: prefers masters with the fewest replicas, in other zones and on other hosts.
+//! Replica placement: prefers masters with the fewest running replicas, in other zones and on other hosts.
 
 use anyhow::ensure;
 use slotward_admin_client::client::{Client, ClientError};
@@ -23,7 +23,7 @@ pub(super) fn masters_for<'l>(
 ) -> anyhow::Result<Vec<&'l NodeLine>> {
     let is_candidate = |line: &&NodeLine| {
         line.has_flag("master")
-            && !line.has_flag("fail")
+            && !line.is_down()
             && !line.slots.is_empty()
             && !new_nodes.contains(line)
     };
@@ -31,12 +31,11 @@ pub(super) fn masters_for<'l>(
     ensure!(new_nodes.is_empty() || !masters.is_empty(), "no master has slots");
     let domain = |line: &NodeLine| {
         let host = host_port::host(&line.address);
-        // Querying a failed node would block until the timeout.
-        let zone = if line.has_flag("fail") { String::new() } else { zone(line) };
-        FailureDomain { zone, host: host.to_owned() }
+        FailureDomain { zone: zone(line), host: host.to_owned() }
     };
     let group = |master: &&NodeLine| {
-        let replicas = master.replicas(lines).filter(|line| !new_nodes.contains(line));
+        let replicas =
+            master.replicas(lines).filter(|line| !line.is_down() && !new_nodes.contains(line));
         replicas.chain([*master]).map(domain).collect()
     };
     let groups = masters.iter().map(group).collect();

@@ -192,7 +192,7 @@ impl Member<'_> {
         let saved = match self.role {
             Role::Server => {
                 self.client.call(&["CONFIG", "SET", SETTING, path])?;
-                self.client.call(&["CONFIG", "REWRITE"])
+                slotward_admin_client::client::save_settings(&mut self.client, &[SETTING])
             }
             Role::Sentinel => {
                 // This also rewrites the configuration file, and takes effect even if that fails.
@@ -200,12 +200,12 @@ impl Member<'_> {
                 if self.key_file()? != path {
                     return Ok(set.map(drop)?);
                 }
-                set
+                set.map(drop)
             }
         };
         let problem = match saved {
             _ if !has_file => "it has no configuration file".to_owned(),
-            Ok(_) => return Ok(()),
+            Ok(()) => return Ok(()),
             Err(error) => error.to_string(),
         };
         self.progress.note(&format!(

@@ -42,10 +42,12 @@ pub(crate) enum Command {
     Rebalance(Box<change::Rebalance>),
     /// Move slots to a master
     Reshard(Box<change::Reshard>),
-    /// Add a node to a running cluster, as a replica or as a master with its share of the slots
+    /// Add a sentinel, a replica, or a master with its share of the slots
     Add(Box<change::Add>),
-    /// Remove a node from a running cluster; its slots and replicas move to the others
+    /// Remove a node or a sentinel; a master's slots and replicas move to the others
     Remove(Box<change::Remove>),
+    /// Replace a node, a sentinel or a whole machine, alive or dead
+    Replace(Box<change::Replace>),
     /// Promote a replica to master without data loss
     Failover(Box<change::Failover>),
     /// Recover a cluster that cannot heal itself; first shows the plan and the data it would lose
@@ -104,6 +106,7 @@ pub(crate) fn run(access: &Access, command: &Command) -> ExitCode {
         Command::Reshard(options) => change::reshard(access, options),
         Command::Add(options) => change::add(access, options),
         Command::Remove(options) => change::remove(access, options),
+        Command::Replace(options) => change::replace(access, options),
         Command::Failover(options) => change::failover(access, options),
         Command::Recover(options) => recover::recover(access, options),
         Command::Rollback(options) => rollback::rollback(access, options),

@@ -31,6 +31,8 @@ pub(crate) struct Cluster {
     pub(crate) shards: Vec<Shard>,
     /// The sentinels, in the API's format.
     pub(crate) sentinels: Vec<Json>,
+    /// What the loss of each member, host and zone would cost, as the sentinels report it.
+    pub(crate) survival: Json,
     /// Slot moves in progress, with shard names.
     pub(crate) moves: Vec<Move>,
     /// Whether only the masters are known, from redirects.
@@ -156,6 +158,7 @@ impl Cluster {
             moves: moves.collect(),
             is_probed: false,
             sentinels: sentinels.collect(),
+            survival: document["survival"].clone(),
             nodes,
             shards,
         })
@@ -243,6 +246,7 @@ impl Cluster {
             nodes: Vec::new(),
             shards: Vec::new(),
             sentinels: Vec::new(),
+            survival: Json::Null,
             moves: Vec::new(),
             is_probed: false,
         }

@@ -7,7 +7,7 @@ import { gzipSync } from 'node:zlib';
 import { fromArray, fromId, quoted, toArguments, toId, toLine } from '../page/data/bytes.js';
 import { decode } from '../page/data/decode.js';
 import { duration, size } from '../page/data/format.js';
-import { findings } from '../page/data/health.js';
+import { findings, survival } from '../page/data/health.js';
 import { decode as decodeMessagePack } from '../page/data/msgpack.js';
 import { show } from '../page/data/reply.js';
 import { stories } from '../page/data/stories.js';
@@ -111,6 +111,10 @@ test('what is wrong is said with what to do', () => {
   assert.deepEqual(findings(cluster, String), []);
   assert.match(findings({ ...cluster, nodes: [node('m', 'master')] }, String)[0].text, /no replica/);
   assert.match(findings({ ...cluster, shards: [{ ...shard, slots: [[0, 16382]] }] }, String)[0].text, /^1 slot has no owner/);
+  const failure = (/** @type {'node' | 'zone'} */ kind, /** @type {string[]} */ loses) => ({ kind, name: 'a', loses, has_all_nodes: false });
+  const inOneZone = { ...cluster, survival: [failure('node', []), failure('zone', ['s'])] };
+  assert.equal(findings(inOneZone, String)[0].text, 's would not survive the loss of zone a.');
+  assert.equal(survival(inOneZone), 'Survives the loss of any one node. Would not survive the loss of zone a.');
 });
 
 test('numbers as people read them', () => {

@@ -1,14 +1,16 @@
 //! Reloading certificates when their files change.
 
 use std::os::unix::fs::MetadataExt;
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use slotward_config::Settings;
 
 use crate::config::Tls;
 
-/// Inode and change time of each file. Uses ctime, because mtime can survive a copy or symlink swap.
-type FileStamps = [Option<(u64, i64, i64)>; 6];
+/// A file's inode and change time. Uses ctime, because mtime can survive a copy or symlink swap.
+pub(crate) type FileStamp = Option<(u64, i64, i64)>;
+type FileStamps = [FileStamp; 6];
 
 /// Watches the configured certificate and key files.
 #[derive(Debug)]
@@ -53,7 +55,9 @@ fn stamps(settings: &Settings) -> FileStamps {
         &settings.tls_ca_cert_file,
         &settings.tls_ca_cert_dir,
     ];
-    files.map(|file| {
-        std::fs::metadata(file).ok().map(|file| (file.ino(), file.ctime(), file.ctime_nsec()))
-    })
+    files.map(stamp)
+}
+
+pub(crate) fn stamp(path: impl AsRef<Path>) -> FileStamp {
+    std::fs::metadata(path).ok().map(|file| (file.ino(), file.ctime(), file.ctime_nsec()))
 }

@@ -2,13 +2,14 @@
 
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use rustls::crypto::CryptoProvider;
 use rustls::{ClientConfig, ClientConnection, StreamOwned};
 
 use crate::certificate::Certificate;
 use crate::config::{TlsError, anchors, client, load_identity};
+use crate::reload::{FileStamp, stamp};
 use crate::roots::{is_public, system_roots};
 use crate::session::server_name;
 use crate::suites;
@@ -37,9 +38,37 @@ pub struct TlsClientOptions<'a> {
 /// A tool's TLS client configuration.
 #[derive(Debug, Clone)]
 pub struct TlsClient {
-    config: Arc<ClientConfig>,
+    /// Shared by all clones.
+    files: Arc<Files>,
     server_name: Option<String>,
     host_check: HostCheck,
+}
+
+/// The certificate files, and what was last read from them.
+#[derive(Debug)]
+struct Files {
+    /// The CA file, the CA directory, the certificate and the key.
+    paths: [String; 4],
+    is_insecure: bool,
+    loaded: Mutex<(Arc<ClientConfig>, [FileStamp; 4])>,
+}
+
+fn load(
+    [ca_file, ca_dir, certificate, key]: &[String; 4],
+    is_insecure: bool,
+    host_check: impl FnOnce(bool) -> HostCheck,
+) -> Result<(Arc<ClientConfig>, HostCheck), TlsError> {
+    let provider = Arc::new(suites::provider());
+    let client_cert = load_identity(&provider, (certificate, "--cert"), (key, "--key"), b"")?;
+    let (anchors, host_check) = if is_insecure {
+        (None, HostCheck::Off)
+    } else {
+        let (anchors, is_public) = trust(&provider, ca_file, ca_dir)?;
+        (Some(anchors), host_check(is_public))
+    };
+    let config =
+        client(&provider, rustls::DEFAULT_VERSIONS, client_cert, anchors, host_check.clone())?;
+    Ok((config, host_check))
 }
 
 /// Whether a handshake has failed only because the certificate has another name.
@@ -51,26 +80,22 @@ pub fn is_name_mismatch(error: &io::Error) -> bool {
     )
 }
 
-/// Loads the configured CAs, or else the system's, or else the built-in ones.
+/// Loads the configured CAs, or else the system's, or else the built-in ones. Also returns whether
+/// they are public.
 fn trust(
     provider: &CryptoProvider,
-    options: &TlsClientOptions<'_>,
-) -> Result<(Arc<Anchors>, HostCheck), TlsError> {
-    // Certificates from a private CA often name no host, because Redis does not need that.
-    let (anchors, is_public) = match anchors(provider, options.ca_file, options.ca_dir)? {
-        Some(anchors) => (anchors.clone(), is_public(anchors.certificates())),
-        None => {
-            // A minimal container image has none.
-            let roots = system_roots();
-            let anchors = match roots.is_empty() {
-                true => Anchors::built_in(provider),
-                false => Anchors::new(roots, provider)?,
-            };
-            (Arc::new(anchors), true)
-        }
-    };
-    let verifies_host = options.verify_hostname.unwrap_or(is_public);
-    Ok((anchors, if verifies_host { HostCheck::On(Arc::default()) } else { HostCheck::Off }))
+    ca_file: &str,
+    ca_dir: &str,
+) -> Result<(Arc<Anchors>, bool), TlsError> {
+    if let Some(anchors) = anchors(provider, ca_file, ca_dir)? {
+        let is_public = is_public(anchors.certificates());
+        return Ok((anchors, is_public));
+    }
+    // A minimal container image has none.
+    let roots = system_roots();
+    let anchors =
+        if roots.is_empty() { Anchors::built_in(provider) } else { Anchors::new(roots, provider)? };
+    Ok((Arc::new(anchors), true))
 }
 
 impl TlsClient {
@@ -79,24 +104,40 @@ impl TlsClient {
     /// # Errors
     /// If a file is missing or invalid.
     pub fn new(options: &TlsClientOptions<'_>) -> Result<TlsClient, TlsError> {
-        let provider = Arc::new(suites::provider());
-        let client_cert =
-            load_identity(&provider, (options.certificate, "--cert"), (options.key, "--key"), b"")?;
-        let (anchors, host_check) = match options.insecure {
-            true => (None, HostCheck::Off),
-            false => trust(&provider, options).map(|(anchors, check)| (Some(anchors), check))?,
+        let paths =
+            [options.ca_file, options.ca_dir, options.certificate, options.key].map(str::to_owned);
+        let stamps = paths.each_ref().map(stamp);
+        // Certificates from a private CA often name no host, because Redis does not need that.
+        let host_check = |is_public| {
+            if options.verify_hostname.unwrap_or(is_public) {
+                HostCheck::On(Arc::default())
+            } else {
+                HostCheck::Off
+            }
         };
+        let (config, host_check) = load(&paths, options.insecure, host_check)?;
+        let loaded = Mutex::new((config, stamps));
         Ok(TlsClient {
-            config: client(
-                &provider,
-                rustls::DEFAULT_VERSIONS,
-                client_cert,
-                anchors,
-                host_check.clone(),
-            )?,
+            files: Arc::new(Files { paths, is_insecure: options.insecure, loaded }),
             host_check,
             server_name: Some(options.server_name.to_owned()).filter(|name| !name.is_empty()),
         })
+    }
+
+    /// The configuration for a new connection. A tool such as `backup --follow` outlives its
+    /// certificates, so files that have changed are read again.
+    fn config(&self) -> Arc<ClientConfig> {
+        let Files { paths, is_insecure, loaded } = &*self.files;
+        let stamps = paths.each_ref().map(stamp);
+        let mut loaded = loaded.lock().expect("the lock is not poisoned");
+        // Key and certificate mismatch while only one has been replaced. The old pair serves until
+        // both have.
+        if loaded.1 != stamps
+            && let Ok((config, _)) = load(paths, *is_insecure, |_| self.host_check.clone())
+        {
+            *loaded = (config, stamps);
+        }
+        Arc::clone(&loaded.0)
     }
 
     /// Whether certificates must have a name of the server.
@@ -121,13 +162,13 @@ impl TlsClient {
     /// # Errors
     /// If the connection or the handshake fails.
     pub async fn connect(&self, host: &str, port: u16) -> io::Result<Wire> {
-        connect_with(Some((self.config.clone(), self.name_of(host))), host, port).await
+        connect_with(Some((self.config(), self.name_of(host))), host, port).await
     }
 
     /// Returns the earliest expiry time of the server's certificate chain, in Unix seconds. The
     /// chain need not be trusted.
     pub fn server_cert_expiry(&self, host: &str, mut stream: TcpStream) -> Option<u64> {
-        let mut config = ClientConfig::clone(&self.config);
+        let mut config = ClientConfig::clone(&self.config());
         let algorithms = config.crypto_provider().signature_verification_algorithms;
         config.dangerous().set_certificate_verifier(Arc::new(InsecureVerifier(algorithms)));
         config.resumption = rustls::client::Resumption::disabled();
@@ -150,9 +191,8 @@ impl TlsClient {
         host: &str,
         mut stream: TcpStream,
     ) -> io::Result<impl Read + Write + Send + 'static> {
-        let mut session =
-            ClientConnection::new(self.config.clone(), server_name(self.name_of(host)))
-                .map_err(io::Error::other)?;
+        let mut session = ClientConnection::new(self.config(), server_name(self.name_of(host)))
+            .map_err(io::Error::other)?;
         while session.is_handshaking() {
             session.complete_io(&mut stream)?;
         }

@@ -178,8 +178,8 @@ impl Apply {
 }
 
 /// Whether two addresses are equal, apart from brackets around an IPv6 address.
-pub(super) fn is_same_address(one: &str, other: &str) -> bool {
-    host_port::parse(one) == host_port::parse(other)
+pub(crate) fn is_same_address(one: &str, other: &str) -> bool {
+    host_port::parse(one).is_some_and(|one| Some(one) == host_port::parse(other))
 }
 
 /// Runs `cluster apply`.

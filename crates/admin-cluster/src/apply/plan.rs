@@ -376,6 +376,13 @@ impl Planner<'_> {
     fn move_slots(&self, shards: &[ShardReport], kept: usize) -> Option<Action> {
         let owners = Vec::from_iter(shards.iter().map(|shard| &shard.slots[..]));
         let slots::Transfer { from, to, range } = slots::next_transfer(&owners, kept)?;
+        // A new shard gets its replicas before its slots.
+        let mut replicas =
+            self.listed(&shards[to]).into_iter().filter(|node| node.role == "replica");
+        if let Some(node) = replicas.find(|node| shards[to].slots.is_empty() && !node.is_in_sync())
+        {
+            return Some(Action::Wait(format!("{} is not in sync yet", node.address)));
+        }
         let master = |index: usize| shards[index].members[0].clone();
         Some(Action::Move { from: master(from), to: master(to), range })
     }

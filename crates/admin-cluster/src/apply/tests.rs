@@ -3,7 +3,7 @@
 use proptest::prelude::*;
 
 use super::plan::{Action, next_action};
-use super::preview::{predict, shard_of};
+use super::preview::predict;
 use super::{DesiredState, Sharding};
 use crate::status::Report;
 
@@ -25,7 +25,7 @@ fn cluster(masters: usize, replicas: usize) -> Report {
     let mut report = Report { slots_assigned: 16384, ..Report::default() };
     predict(&mut report, Action::Meet("n0:1".to_owned()));
     let node = report.unassigned[0].clone();
-    shard_of(&mut report, &node).slots = vec![(0, 16383)];
+    report.shard_of(&node).slots = vec![(0, 16383)];
     assert!(run(&mut report, &desired(0, masters, replicas), 500));
     report
 }

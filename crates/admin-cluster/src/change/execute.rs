@@ -1,6 +1,8 @@
 //! Executes a plan. Steps are idempotent: each first checks whether it is done and repeats its
 //! request until it is, so failovers and reruns after an interruption are safe.
 
+mod members;
+
 use std::cell::{Cell, OnceCell};
 use std::collections::BTreeSet;
 use std::io;
@@ -10,13 +12,14 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow, bail, ensure};
 use slotward_admin_client::access::Access;
-use slotward_admin_client::client::has_code;
+use slotward_admin_client::client::{Client, has_code};
 use slotward_admin_client::progress::Progress;
 use slotward_admin_client::{copies, on_disk, stop};
 use slotward_resp::ErrorCode;
 use slotward_resp::info::field;
 use slotward_topology::cluster_nodes::{self, NodeLine};
 use slotward_topology::to_ranges;
+use slotward_types::host_port;
 
 use super::super::form::{NodeAddress, serves};
 use super::super::process::wait_until;
@@ -24,7 +27,10 @@ use super::Plan;
 use super::batch::{BatchLimit, Moves};
 use super::plan::{Step, masters};
 use super::stall::StallDetector;
+use crate::CALL_TIMEOUT;
 use crate::capacity::DoesNotFit;
+use crate::status::SentinelOptions;
+use members::GROUP_FLAG;
 
 /// Slots per move, unless the target saves: enough for throughput, few enough to show progress.
 const SLOTS_PER_BATCH: usize = 500;
@@ -64,9 +70,17 @@ fn owns_slot(line: &NodeLine, slot: u16) -> bool {
     line.slots.iter().any(|(first, last)| (*first..=*last).contains(&slot))
 }
 
+/// The node with this address or ID. Of two at one address, this is the one that runs.
+fn line_named<'l>(lines: &'l [NodeLine], name: &str) -> Option<&'l NodeLine> {
+    lines
+        .iter()
+        .filter(|line| line.address == name || line.id == name)
+        .min_by_key(|line| line.is_down())
+}
+
 /// The address of the node with this name and, if it is a replica, of its master.
 fn with_master(lines: &[NodeLine], name: &str) -> Vec<String> {
-    let Some(node) = lines.iter().find(|line| line.address == name) else {
+    let Some(node) = line_named(lines, name) else {
         return vec![name.to_owned()];
     };
     let master = lines.iter().filter(|line| node.master.as_ref() == Some(&line.id));
@@ -83,10 +97,23 @@ struct Wait<'a> {
     stall_timeout: Duration,
 }
 
+/// The nodes that must serve.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Scope {
+    /// All that run.
+    Running,
+    /// Only the masters. A replica's full sync does not hold up a change that is not about it.
+    Masters,
+}
+
 /// Executes a plan's steps.
 pub(super) struct Executor<'a> {
     /// Connection options.
     pub(super) access: Access,
+    /// How to reach the sentinels.
+    pub(super) sentinels: &'a SentinelOptions,
+    /// Whether the nodes are listed by the sentinels, which also know those outside cluster mode.
+    pub(super) uses_status: bool,
     /// The overall deadline.
     pub(super) deadline: Option<Instant>,
     /// Maximum time without progress in a step.
@@ -113,6 +140,11 @@ impl Executor<'_> {
             Step::TakeOver { node, from } => self.take_over(node, from)?,
             Step::Forget { node } => self.forget(node)?,
             Step::Restart { node, command } => self.restart(node, command)?,
+            Step::Attend { node, group } => self.attend(node, group)?,
+            Step::Sync { node } => self.sync(node)?,
+            Step::Stop { node } => self.stop(node)?,
+            Step::Admit { sentinel } => self.admit(sentinel)?,
+            Step::Retire { sentinel } => self.retire(sentinel)?,
         }
         self.progress.done(&step.to_string());
         Ok(())
@@ -120,6 +152,37 @@ impl Executor<'_> {
 
     fn wait<'w>(&self, what: String, nodes: &'w dyn Fn(&[NodeLine]) -> Vec<String>) -> Wait<'w> {
         Wait { what, nodes, stall_timeout: self.stall_timeout }
+    }
+
+    fn lines(&self) -> anyhow::Result<Vec<NodeLine>> {
+        if self.uses_status { Ok(self.lines_from(&self.report()?)) } else { self.access.nodes() }
+    }
+
+    /// Asks only these nodes from now on, those that run first. A dead host takes long to fail.
+    fn ask_only(&mut self, mut lines: Vec<NodeLine>) {
+        let seeds = self.access.seeds();
+        lines.sort_by_key(|line| (line.is_down(), !seeds.contains(&line.address)));
+        self.access = self.access.with_seeds(lines.into_iter().map(|line| line.address).collect());
+    }
+
+    /// Stops asking seeds that are down. One that is no member's address may be the only way in.
+    pub(super) fn skip_dead_seeds(&mut self) -> anyhow::Result<()> {
+        let lines = self.lines()?;
+        if self.access.seeds().iter().all(|seed| line_named(&lines, seed).is_some()) {
+            self.ask_only(lines);
+        }
+        Ok(())
+    }
+
+    /// Connects to a node that can change the cluster or, if `node` is in a group, that group.
+    fn connect_peer(&self, lines: &[NodeLine], node: &str) -> anyhow::Result<Client> {
+        if !self.uses_status {
+            return Ok(self.access.connect_any()?.0);
+        }
+        let master = line_named(lines, node).and_then(|line| line.master.as_ref());
+        let is_peer = |line: &&NodeLine| master.map_or(!line.slots.is_empty(), |id| line.id == *id);
+        let peer = lines.iter().filter(is_peer).find(|line| !line.is_down());
+        Ok(self.access.connect(&peer.context("no master runs")?.address)?)
     }
 
     fn is_overdue(&self) -> bool {
@@ -147,7 +210,7 @@ impl Executor<'_> {
                 let copies: String = stall.copies.iter().flat_map(|copy| ["; ", copy]).collect();
                 self.progress.waiting(&format!("waiting for {what}{copies}"));
             }
-            let outcome = self.access.nodes().and_then(|lines| {
+            let outcome = self.lines().and_then(|lines| {
                 seen = lines;
                 if is_done(&seen)? {
                     return Ok(true);
@@ -200,8 +263,7 @@ impl Executor<'_> {
     /// Finds the node at this address. A new node may announce a different address than the one
     /// given.
     fn find<'l>(&self, lines: &'l [NodeLine], address: &str) -> anyhow::Result<&'l NodeLine> {
-        if let Some(line) = lines.iter().find(|line| line.address == address || line.id == address)
-        {
+        if let Some(line) = line_named(lines, address) {
             return Ok(line);
         }
         let id = self.access.connect(address)?.text(&["CLUSTER", "MYID"])?;
@@ -216,15 +278,32 @@ impl Executor<'_> {
         self.access.refuse_proxy_port(node)?;
         // The others know it, and it knows them.
         let is_done = |lines: &[NodeLine]| {
-            let Ok(line) = self.find(lines, node) else { return Ok(false) };
+            let Some(line) = self.find(lines, node).ok().filter(|line| !line.is_down()) else {
+                return Ok(false);
+            };
             let seen = self.access.connect(node)?.text(&["CLUSTER", "NODES"])?;
             Ok(lines
                 .iter()
                 .filter(|other| other.id != line.id)
                 .any(|other| seen.contains(&other.id)))
         };
-        let request = |_: &[NodeLine]| {
-            self.access.connect_any()?.0.call(&["CLUSTER", "MEET", &host, &port.to_string()])?;
+        let request = |lines: &[NodeLine]| {
+            // If the address is taken, the others would meet its former owner.
+            if line_named(lines, node).is_some() {
+                let member =
+                    masters(lines).find(|line| line.address != node && !line.slots.is_empty());
+                let (host, port) = member
+                    .and_then(|it| host_port::parse(&it.address))
+                    .context("no master runs")?;
+                self.access.connect(node)?.call(&["CLUSTER", "MEET", host, &port.to_string()])?;
+            } else {
+                self.connect_peer(lines, node)?.call(&[
+                    "CLUSTER",
+                    "MEET",
+                    &host,
+                    &port.to_string(),
+                ])?;
+            }
             Ok(())
         };
         self.retry_until(
@@ -236,11 +315,11 @@ impl Executor<'_> {
 
     fn follow(&self, node: &str, master: &str) -> anyhow::Result<()> {
         let is_done = |lines: &[NodeLine]| {
-            let master = self.find(lines, master)?;
+            let master = self.find_master(lines, master)?;
             Ok(self.find(lines, node)?.master.as_ref() == Some(&master.id))
         };
         let request = |lines: &[NodeLine]| {
-            let master = self.find(lines, master)?;
+            let master = self.find_master(lines, master)?;
             self.access.connect(node)?.call(&["CLUSTER", "REPLICATE", &master.id])?;
             Ok(())
         };
@@ -383,8 +462,14 @@ impl Executor<'_> {
             Ok(node.has_flag("master") && from.master.as_ref() == Some(&node.id))
         };
         let request = |lines: &[NodeLine]| {
-            if !self.find(lines, node)?.has_flag("master") {
-                self.access.connect(node)?.call(&["CLUSTER", "FAILOVER"])?;
+            let line = self.find(lines, node)?;
+            if !line.has_flag("master") {
+                let command = if line.has_flag(GROUP_FLAG) {
+                    ["SLOTWARD", "HANDOVER"]
+                } else {
+                    ["CLUSTER", "FAILOVER"]
+                };
+                self.access.connect(node)?.call(&command)?;
             }
             Ok(())
         };
@@ -396,15 +481,15 @@ impl Executor<'_> {
     }
 
     fn forget(&mut self, node: &str) -> anyhow::Result<()> {
-        let lines = self.access.nodes()?;
-        let removed_id = self.find(&lines, node)?.id.clone();
-        let others =
-            lines.iter().filter(|line| line.id != removed_id).map(|line| line.address.clone());
+        let lines = self.lines()?;
+        // A node that has lost its directory replaces its former ID by itself.
+        let Some(removed) = line_named(&lines, node).cloned() else { return Ok(()) };
         // A removed node keeps reporting its stale topology.
-        self.access = self.access.with_seeds(others.collect());
-        let is_done = |lines: &[NodeLine]| Ok(lines.iter().all(|line| line.id != removed_id));
-        let request = |_: &[NodeLine]| {
-            self.access.connect_any()?.0.call(&["CLUSTER", "FORGET", &removed_id])?;
+        self.ask_only(lines.into_iter().filter(|line| line.id != removed.id).collect());
+        let container = if removed.has_flag(GROUP_FLAG) { "SLOTWARD" } else { "CLUSTER" };
+        let is_done = |lines: &[NodeLine]| Ok(lines.iter().all(|line| line.id != removed.id));
+        let request = |lines: &[NodeLine]| {
+            self.connect_peer(lines, &removed.id)?.call(&[container, "FORGET", &removed.id])?;
             Ok(())
         };
         self.retry_until(
@@ -412,7 +497,10 @@ impl Executor<'_> {
             is_done,
             request,
         )?;
-        reset(&self.access, node);
+        // Another server may have been given the address of a node that is down.
+        if !removed.is_down() && !removed.has_flag(GROUP_FLAG) {
+            reset(&self.access, &removed.address);
+        }
         Ok(())
     }
 
@@ -446,6 +534,8 @@ impl Executor<'_> {
             let info = self.access.connect(node)?.text(&["INFO", "server"])?;
             anyhow::Ok(field(&info, "run_id").map(str::to_owned))
         };
+        self.wait_until_serving(Scope::Running, &[])?;
+        self.wait_for_other_voters(node)?;
         let before = run_id().ok();
         let mut shell = process::Command::new("sh")
             .args(["-c", command])
@@ -471,7 +561,7 @@ impl Executor<'_> {
             stall_timeout: self.stall_timeout.saturating_mul(RESTART_STALL_FACTOR),
         };
         self.retry_until(&wait, is_done, |_| Ok(()))?;
-        self.wait_until_serving()
+        self.wait_until_serving(Scope::Running, &[node])
     }
 
     /// Persists the moved keys on their new owners, since they were durable on the old ones. A
@@ -499,10 +589,28 @@ impl Executor<'_> {
         Ok(())
     }
 
-    /// Waits until every node is serving and every replica has synced.
-    pub(super) fn wait_until_serving(&self) -> anyhow::Result<()> {
-        for line in self.access.nodes()? {
-            let serves = || serves(&mut self.access.connect(&line.address)?);
+    /// Waits until the nodes serve, and the replicas among them have synced. The `required` ones are
+    /// waited for even if they are down.
+    pub(super) fn wait_until_serving(&self, scope: Scope, required: &[&str]) -> anyhow::Result<()> {
+        let listed = OnceCell::new();
+        // The only seed may be the node that has just restarted.
+        let list = |lines: &[NodeLine]| Ok(listed.set(lines.to_vec()).is_ok());
+        let seeds = |_: &[NodeLine]| self.access.seeds().iter().take(1).cloned().collect();
+        self.retry_until(&self.wait("the list of nodes".to_owned(), &seeds), list, |_| Ok(()))?;
+        for line in
+            listed.into_inner().into_iter().flatten().filter(|line| !line.has_flag(GROUP_FLAG))
+        {
+            let is_required = required.contains(&line.address.as_str());
+            let is_done = |lines: &[NodeLine]| {
+                let Some(line) = line_named(lines, &line.id) else { return Ok(true) };
+                let is_spared = match scope {
+                    Scope::Running => !is_running(&self.access, line),
+                    Scope::Masters => line.is_down() || line.master.is_some(),
+                };
+                let serves = || serves(&mut self.access.connect(&line.address)?);
+                Ok((is_spared && !is_required && line.slots.is_empty())
+                    || serves().unwrap_or(false))
+            };
             // A node also waits for other shards' masters, which may be loading their files.
             let nodes = |lines: &[NodeLine]| {
                 let mut nodes = BTreeSet::from_iter(with_master(lines, &line.address));
@@ -511,10 +619,17 @@ impl Executor<'_> {
                 nodes.into_iter().collect()
             };
             let wait = self.wait(format!("{} to serve", line.address), &nodes);
-            self.retry_until(&wait, |_| Ok(serves().unwrap_or(false)), |_| Ok(()))?;
+            self.retry_until(&wait, is_done, |_| Ok(()))?;
         }
         Ok(())
     }
+}
+
+/// Whether the node is up or is loading its files, during which the sentinels count it as down.
+pub(super) fn is_running(access: &Access, line: &NodeLine) -> bool {
+    let info =
+        || access.connect_with_timeout(&line.address, CALL_TIMEOUT)?.text(&["INFO", "persistence"]);
+    !line.is_down() || info().is_ok_and(|info| field(&info, "loading") == Some("1"))
 }
 
 /// Resets a removed node's cluster state. A node that is down finds out when it comes back.

@@ -38,7 +38,10 @@ pub(super) fn failover(access: &Access, options: &ChangeOptions, name: &str) -> 
 }
 
 /// Returns the master and its successor.
-fn choose<'r>(report: &'r Report, name: &str) -> anyhow::Result<(&'r NodeReport, &'r NodeReport)> {
+pub(super) fn choose<'r>(
+    report: &'r Report,
+    name: &str,
+) -> anyhow::Result<(&'r NodeReport, &'r NodeReport)> {
     let is_named = |node: &NodeReport| {
         !name.is_empty() && (is_same_address(&node.address, name) || node.id.starts_with(name))
     };

@@ -6,6 +6,8 @@ pub(crate) mod batch;
 mod execute;
 mod group;
 mod plan;
+mod replace;
+mod risk;
 mod settings;
 mod stall;
 mod weigh;
@@ -17,9 +19,11 @@ use anyhow::{Context, bail, ensure};
 use clap::Args;
 use serde::Serialize;
 use slotward_admin_client::access::{Access, Shard};
-use slotward_admin_client::output::print_line;
+use slotward_admin_client::client::is_known;
+use slotward_admin_client::output::{note, print_line};
 use slotward_admin_client::progress::Progress;
 use slotward_admin_client::stop;
+use slotward_resp::KnownError;
 use slotward_resp::info::field;
 use slotward_topology::cluster_nodes::NodeLine;
 use slotward_topology::rebalance::Owner;
@@ -29,8 +33,12 @@ use super::capacity::{self, DoesNotFit, PlannedMove};
 use super::form::NodeAddress;
 use super::placement;
 use super::recover::guard::{self, LOST_DIR_ADVICE};
-use execute::Executor;
+use super::status::{NodeReport, Report, SentinelOptions};
+use execute::{Executor, Scope};
 use plan::{Step, masters};
+use replace::Member;
+pub use replace::{Replace, replace};
+use risk::RiskCheck;
 pub use settings::{Config, config};
 use weigh::Measure;
 
@@ -49,6 +57,24 @@ pub(crate) struct ChangeOptions {
     /// Give up after this many seconds without progress
     #[arg(long, default_value_t = 30)]
     stall_timeout_s: u64,
+}
+
+/// Options of the commands that can change what the cluster survives.
+#[derive(Debug, Clone, Default, Args)]
+pub(crate) struct RiskOptions {
+    /// Go ahead although this would survive fewer failures: a shard's name, the address of one of its
+    /// nodes, or `sentinels`; may be repeated
+    #[arg(long, value_name = "NAME", value_delimiter = ',')]
+    accept_risk: Vec<String>,
+    #[command(flatten)]
+    sentinels: SentinelOptions,
+}
+
+impl RiskOptions {
+    fn check(&self, access: &Access, report: &Report, steps: &[Step]) -> anyhow::Result<()> {
+        RiskCheck { access, sentinels: &self.sentinels, accepted: &self.accept_risk }
+            .check(report, steps)
+    }
 }
 
 /// Options that control slot balancing.
@@ -71,6 +97,8 @@ pub struct Rebalance {
     #[command(flatten)]
     common: ChangeOptions,
     #[command(flatten)]
+    risks: RiskOptions,
+    #[command(flatten)]
     sharing: BalanceOptions,
     /// A master's relative weight (default 1); 0 drains all its slots; may be repeated
     #[arg(long = "weight", value_name = "NODE=WEIGHT")]
@@ -85,6 +113,8 @@ pub struct Rebalance {
 pub struct Reshard {
     #[command(flatten)]
     common: ChangeOptions,
+    #[command(flatten)]
+    risks: RiskOptions,
     /// The target master: HOST:PORT or a node ID prefix
     #[arg(long, value_name = "NODE")]
     to: String,
@@ -113,13 +143,18 @@ pub struct Add {
     #[command(flatten)]
     common: ChangeOptions,
     #[command(flatten)]
+    risks: RiskOptions,
+    #[command(flatten)]
     sharing: BalanceOptions,
-    /// Address at which the other nodes reach the new node; it must be running and empty
+    /// Address at which the others reach the new node or sentinel; it must be running and empty
     #[arg(value_name = "HOST:PORT")]
     node: NodeAddress,
     /// Add it as a master and give it its share of the slots
     #[arg(long)]
     master: bool,
+    /// With --master: an empty node that becomes its replica before the slots move; may be repeated
+    #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', requires = "master")]
+    with_replica: Vec<NodeAddress>,
     /// Add it as a replica of this master; defaults to one with few replicas in another zone
     #[arg(long, value_name = "NODE", conflicts_with = "master")]
     replica_of: Option<String>,
@@ -131,8 +166,10 @@ pub struct Remove {
     #[command(flatten)]
     common: ChangeOptions,
     #[command(flatten)]
+    risks: RiskOptions,
+    #[command(flatten)]
     sharing: BalanceOptions,
-    /// The node: HOST:PORT or a node ID prefix; a master's slots are first moved to the others
+    /// The node or sentinel: HOST:PORT or an ID prefix; a master's slots are first moved to the others
     node: String,
     /// Succeed if the node is not in the cluster
     #[arg(long)]
@@ -208,6 +245,9 @@ struct Plan {
     unit: &'static str,
     #[serde(skip)]
     allow_eviction: bool,
+    /// Whether the steps may name sentinels, or nodes outside cluster mode.
+    #[serde(skip)]
+    uses_status: bool,
 }
 
 /// A master's load before and after the change.
@@ -220,11 +260,15 @@ struct Share {
 
 impl From<Vec<Step>> for Plan {
     fn from(steps: Vec<Step>) -> Plan {
-        Plan { steps, shares: Vec::new(), unit: "", allow_eviction: false }
+        Plan { steps, shares: Vec::new(), unit: "", allow_eviction: false, uses_status: false }
     }
 }
 
 impl Plan {
+    fn for_members(steps: Vec<Step>) -> Plan {
+        Plan { uses_status: true, ..steps.into() }
+    }
+
     fn check_memory(&self, access: &Access) -> anyhow::Result<()> {
         let mut moves = Vec::new();
         for step in &self.steps {
@@ -279,14 +323,20 @@ impl BalanceOptions {
         let sample_period = Duration::from_secs(self.observe_s);
         let loads = weigh::slot_loads(self.by, access, lines, sample_period)?;
         let before: Vec<f64> = owners.iter().map(|owner| owner.load(&loads)).collect();
-        let steps = plan::balance(&mut owners, &loads, tolerance)?;
+        let mut steps = plan::balance(&mut owners, &loads, tolerance)?;
+        plan::sync_before_slots(lines, &mut steps);
         let share = |(owner, before): (&Owner, f64)| Share {
             node: owner.address.clone(),
             before,
             after: owner.load(&loads),
         };
         let shares = owners.iter().zip(before).map(share).collect();
-        Ok(Plan { steps, shares, unit: self.by.unit(), allow_eviction: self.allow_eviction })
+        Ok(Plan {
+            shares,
+            unit: self.by.unit(),
+            allow_eviction: self.allow_eviction,
+            ..steps.into()
+        })
     }
 }
 
@@ -307,8 +357,13 @@ impl ChangeOptions {
     }
 
     /// Prints the plan and executes it.
-    fn run(&self, access: &Access, plan: &Plan) -> anyhow::Result<()> {
+    fn run(&self, access: &Access, risks: &RiskOptions, plan: &Plan) -> anyhow::Result<()> {
         self.print(plan)?;
+        let is_harmless =
+            |step: &Step| matches!(step, Step::TakeOver { .. } | Step::Restart { .. });
+        if !plan.steps.iter().all(is_harmless) {
+            risks.check(access, &risks.sentinels.any_report(access)?, &plan.steps)?;
+        }
         let mut is_checked = match plan.check_memory(access) {
             Err(error) if error.is::<DoesNotFit>() => return Err(error),
             // A node that has yet to join may not be running.
@@ -320,17 +375,33 @@ impl ChangeOptions {
         let progress = Progress::new("Cluster", execute::progress_units(&plan.steps));
         let deadline = self.deadline();
         let stall_timeout = Duration::from_secs(self.stall_timeout_s);
-        let mut executor =
-            Executor { access: access.clone(), deadline, stall_timeout, progress: &progress };
-        for step in &plan.steps {
+        let mut executor = Executor {
+            access: access.clone(),
+            sentinels: &risks.sentinels,
+            uses_status: plan.uses_status,
+            deadline,
+            stall_timeout,
+            progress: &progress,
+        };
+        if !plan.steps.is_empty() {
+            executor.skip_dead_seeds()?;
+        }
+        let is_sync = |step: &Step| matches!(step, Step::Sync { .. });
+        let after_syncs = plan.steps.iter().rposition(is_sync).map(|index| index + 1);
+        for (index, step) in plan.steps.iter().enumerate() {
+            // A sync can take hours, and only now do the sentinels know all about the new nodes.
+            if after_syncs == Some(index) {
+                risks.check(&executor.access, &executor.report()?, &plan.steps[index..])?;
+            }
             if matches!(step, Step::Move { .. }) && !std::mem::replace(&mut is_checked, true) {
                 executor.check_memory(plan)?;
             }
             executor.execute_step(step)?;
         }
         if !plan.steps.is_empty() {
+            let subjects: Vec<&str> = plan.steps.iter().filter_map(Step::subject).collect();
             executor
-                .wait_until_serving()
+                .wait_until_serving(Scope::Masters, &subjects)
                 .context("all steps are done, but the cluster is not healthy")?;
             executor.persist_moved(&plan.steps)?;
         }
@@ -342,7 +413,7 @@ impl ChangeOptions {
 /// Gives every master its share of the slots.
 pub fn rebalance(access: &Access, options: &Rebalance) -> anyhow::Result<()> {
     stop::listen()?;
-    let Rebalance { common, sharing, weights, threshold } = options;
+    let Rebalance { common, risks, sharing, weights, threshold } = options;
     let lines = access.nodes()?;
     let mut owners = owners(&lines);
     for Weight(name, weight) in weights {
@@ -350,17 +421,17 @@ pub fn rebalance(access: &Access, options: &Rebalance) -> anyhow::Result<()> {
         let owner = owners.iter_mut().find(|owner| owner.address == node.address);
         owner.with_context(|| format!("{} is not a master", node.address))?.weight = *weight;
     }
-    common.run(access, &sharing.plan_balance(access, &lines, owners, threshold / 100.0)?)
+    common.run(access, risks, &sharing.plan_balance(access, &lines, owners, threshold / 100.0)?)
 }
 
 /// Moves slots to a master.
 pub fn reshard(access: &Access, options: &Reshard) -> anyhow::Result<()> {
     stop::listen()?;
-    let Reshard { common, to, slots, from, ranges, allow_eviction } = options;
+    let Reshard { common, risks, to, slots, from, ranges, allow_eviction } = options;
     let lines = access.nodes()?;
     let to = find_node(&lines, to)?;
     ensure!(to.has_flag("master"), "{} is not a master", to.address);
-    let steps = match slots {
+    let mut steps = match slots {
         Some(count) => {
             let mut sources = owners(&lines);
             sources.retain(|owner| owner.address != to.address);
@@ -381,20 +452,28 @@ pub fn reshard(access: &Access, options: &Reshard) -> anyhow::Result<()> {
             plan::move_slots(&owners(&lines), &to.address, &slots)?
         }
     };
-    common.run(access, &Plan { allow_eviction: *allow_eviction, ..steps.into() })
+    plan::sync_before_slots(&lines, &mut steps);
+    common.run(access, risks, &Plan { allow_eviction: *allow_eviction, ..steps.into() })
 }
 
 /// Adds a node to the cluster.
 pub fn add(access: &Access, options: &Add) -> anyhow::Result<()> {
     stop::listen()?;
-    let Add { common, sharing, node, master, replica_of } = options;
+    let Add { common, risks, sharing, node, master, with_replica, replica_of } = options;
+    let node = node.address();
+    if let Some(steps) = plan_outside_cluster(access, options, &node)? {
+        return common.run(access, risks, &Plan::for_members(steps));
+    }
     guard::refuse_lost_shard(access)?;
     let mut lines = access.nodes()?;
-    let node = node.address();
-    require_region_port(access, access.connect_any()?.0, &node)?;
+    let new_nodes: Vec<String> =
+        [node.clone()].into_iter().chain(with_replica.iter().map(NodeAddress::address)).collect();
+    for node in &new_nodes {
+        require_region_port(access, access.connect_any()?.0, node)?;
+    }
     let members = lines.iter().filter(|line| !line.has_flag("fail"));
     let members: Vec<String> = members.map(|line| line.address.clone()).collect();
-    super::encrypted::check_new_nodes(access, &members, std::slice::from_ref(&node))?;
+    super::encrypted::check_new_nodes(access, &members, &new_nodes)?;
     let mut first_steps = Vec::new();
     let mut old_master = None;
     if let Some(old) = previous_node_id(access, &lines, &node)? {
@@ -406,7 +485,7 @@ pub fn add(access: &Access, options: &Add) -> anyhow::Result<()> {
         let master = replica_of.as_ref().or(old_master.as_ref());
         let master = master.map(|name| find_node(&lines, name)).transpose()?;
         first_steps.extend(plan::add_replica(&lines, &node, master, zone(access))?);
-        return common.run(access, &first_steps.into());
+        return common.run(access, risks, &first_steps.into());
     }
     let mut owners = owners(&lines);
     owners.iter_mut().for_each(|owner| owner.can_receive = false);
@@ -421,11 +500,48 @@ pub fn add(access: &Access, options: &Add) -> anyhow::Result<()> {
         }),
     }
     let mut plan = sharing.plan_balance(access, &lines, owners, 0.0)?;
-    if !lines.iter().any(|line| line.address == node) {
-        plan.steps.insert(0, Step::Meet { node });
+    let new_master = lines.iter().find(|line| line.address == node).cloned();
+    if new_master.is_none() {
+        first_steps.push(Step::Meet { node: node.clone() });
     }
+    let new_master = new_master.unwrap_or_else(|| NodeLine::new_node(&node));
+    for replica in &new_nodes[1..] {
+        ensure!(*replica != node, "{node} cannot be its own replica");
+        first_steps.extend(plan::add_replica(&lines, replica, Some(&new_master), zone(access))?);
+    }
+    let syncs = new_nodes[1..].iter().map(|replica| Step::Sync { node: replica.clone() });
+    first_steps.extend(syncs.filter(|step| !plan.steps.contains(step)));
     plan.steps.splice(0..0, first_steps);
-    common.run(access, &plan)
+    common.run(access, risks, &plan)
+}
+
+/// Plans `add` for a sentinel, or for a node of a non-clustered group. Returns `None` for any other.
+fn plan_outside_cluster(
+    access: &Access,
+    options: &Add,
+    node: &str,
+) -> anyhow::Result<Option<Vec<Step>>> {
+    let sentinels = &options.risks.sentinels;
+    if options.master {
+        return Ok(None);
+    }
+    if let Ok(identity) = sentinels.identify(access, node) {
+        let report = sentinels.managed_report(access)?;
+        return Ok(Some(vec![replace::admit(&report, node, identity.group.as_deref())?]));
+    }
+    if !access.nodes().is_err_and(|error| is_known(&error, KnownError::ClusterDisabled)) {
+        return Ok(None);
+    }
+    let report = sentinels.managed_report(access)?;
+    let names = options.replica_of.as_ref().map_or(access.seeds(), std::slice::from_ref);
+    let is_named = |member: &NodeReport| {
+        names.iter().any(|name| member.has_address(name) || member.id.starts_with(name))
+    };
+    let is_only = report.shards.len() == 1 && options.replica_of.is_none();
+    let group = report.shards.iter().find(|shard| is_only || shard.members.iter().any(is_named));
+    let group = group.context("name a member of the group with --replica-of")?.name.clone();
+    let node = node.to_owned();
+    Ok(Some(vec![Step::Attend { node: node.clone(), group }, Step::Sync { node }]))
 }
 
 /// Fails if the cluster has a second region that the node at `address` could not reach as a master.
@@ -476,8 +592,25 @@ fn previous_node_id(
 /// Removes a node from the cluster.
 pub fn remove(access: &Access, options: &Remove) -> anyhow::Result<()> {
     stop::listen()?;
-    let Remove { common, sharing, node, if_exists } = options;
-    let lines = access.nodes()?;
+    let Remove { common, risks, sharing, node, if_exists } = options;
+    let report = risks.sentinels.any_report(access).unwrap_or_default();
+    let member = if report.sentinels.is_empty() { None } else { Member::find(&report, node)? };
+    if let Some(member) = member.filter(|member| !member.is_cluster_node(&report)) {
+        return common.run(
+            access,
+            risks,
+            &Plan::for_members(replace::remove(access, &report, member)?),
+        );
+    }
+    let lines = match access.nodes() {
+        Err(error)
+            if is_known(&error, KnownError::ClusterDisabled) && !report.sentinels.is_empty() =>
+        {
+            ensure!(*if_exists, "{node} is not a member of a group, nor a sentinel");
+            return common.run(access, risks, &Plan::from(Vec::new()));
+        }
+        lines => lines?,
+    };
     if is_gone(&lines, node) {
         let has_left = execute::is_empty_and_alone(access, node);
         let members: Vec<&str> = lines.iter().map(|line| &*line.address).collect();
@@ -493,7 +626,7 @@ pub fn remove(access: &Access, options: &Remove) -> anyhow::Result<()> {
         if !common.json {
             print_line(&format!("{node} is not in the cluster."))?;
         }
-        return common.run(access, &Plan::from(Vec::new()));
+        return common.run(access, risks, &Plan::from(Vec::new()));
     }
     if guard::remove_lost_master(access, node, common.dry_run, common.json)? {
         return Ok(());
@@ -510,7 +643,9 @@ pub fn remove(access: &Access, options: &Remove) -> anyhow::Result<()> {
         plan = sharing.plan_balance(access, &lines, owners, 0.0)?;
     }
     plan.steps = plan::remove(&lines, node, plan.steps, zone(access))?;
-    common.run(access, &plan)
+    plan.steps
+        .extend(report.node(&node.id).and_then(|node| replace::retire_embedded(&report, node)));
+    common.run(access, risks, &plan)
 }
 
 /// Performs a manual failover.
@@ -535,13 +670,29 @@ pub fn failover(access: &Access, options: &Failover) -> anyhow::Result<()> {
             (best, shard.master)
         }
     };
-    common.run(access, &vec![Step::TakeOver { node, from }].into())
+    common.run(access, &RiskOptions::default(), &vec![Step::TakeOver { node, from }].into())
 }
 
 /// Performs a rolling restart of all nodes.
 pub fn upgrade(access: &Access, options: &Upgrade) -> anyhow::Result<()> {
     stop::listen()?;
     let Upgrade { common, command, allow_outage } = options;
-    let lines = access.nodes()?;
-    common.run(access, &plan::upgrade(&lines, command, *allow_outage)?.into())
+    let (lines, down): (Vec<NodeLine>, Vec<NodeLine>) =
+        access.nodes()?.into_iter().partition(|line| execute::is_running(access, line));
+    for line in down {
+        ensure!(
+            line.slots.is_empty(),
+            "the master {} is down: start it, or wait for its failover",
+            line.address
+        );
+        note(&format!(
+            "Warning: {} is down and is left out. Upgrade it before it starts.",
+            line.address
+        ));
+    }
+    common.run(
+        access,
+        &RiskOptions::default(),
+        &plan::upgrade(&lines, command, *allow_outage)?.into(),
+    )
 }

@@ -19,6 +19,10 @@ pub(super) enum Step {
     Meet { node: String },
     /// A node becomes a replica of a master.
     Follow { node: String, master: String },
+    /// A node outside cluster mode joins a group.
+    Attend { node: String, group: String },
+    /// A replica gets all data, and joins the in-sync set.
+    Sync { node: String },
     /// Slots move from one master to another.
     Move { from: String, to: String, slots: Vec<(u16, u16)> },
     /// A replica takes over from its master.
@@ -27,6 +31,30 @@ pub(super) enum Step {
     Forget { node: String },
     /// A command restarts a node.
     Restart { node: String, command: String },
+    /// A node is shut down.
+    Stop { node: String },
+    /// A sentinel becomes a voter.
+    Admit { sentinel: String },
+    /// A sentinel gives up its vote.
+    Retire { sentinel: String },
+}
+
+impl Step {
+    /// The node whose role the step changes, or that gets its slots.
+    pub(super) fn subject(&self) -> Option<&str> {
+        match self {
+            Step::Meet { node }
+            | Step::Follow { node, .. }
+            | Step::Attend { node, .. }
+            | Step::Sync { node }
+            | Step::Move { to: node, .. }
+            | Step::TakeOver { node, .. }
+            | Step::Restart { node, .. } => Some(node),
+            Step::Forget { .. } | Step::Stop { .. } | Step::Admit { .. } | Step::Retire { .. } => {
+                None
+            }
+        }
+    }
 }
 
 impl fmt::Display for Step {
@@ -47,6 +75,11 @@ impl fmt::Display for Step {
             Step::TakeOver { node, from } => write!(f, "{node} takes over from {from}"),
             Step::Forget { node } => write!(f, "{node} leaves the cluster"),
             Step::Restart { node, command } => write!(f, "{node} is restarted: {command}"),
+            Step::Attend { node, group } => write!(f, "{node} joins {group}"),
+            Step::Sync { node } => write!(f, "{node} gets in sync"),
+            Step::Stop { node } => write!(f, "{node} is shut down"),
+            Step::Admit { sentinel } => write!(f, "the sentinel {sentinel} becomes a voter"),
+            Step::Retire { sentinel } => write!(f, "the sentinel {sentinel} gives up its vote"),
         }
     }
 }
@@ -121,22 +154,37 @@ pub(super) fn add_replica(
     let known = lines.iter().find(|line| line.address == node);
     ensure!(known.is_none_or(|line| line.slots.is_empty()), "{node} has slots: it is a master");
     let new_node = known.cloned().unwrap_or_else(|| NodeLine::new_node(node));
+    // A member that runs but counts as down may have lost track of its sentinels.
+    let meet = known.is_none_or(NodeLine::is_down).then(|| Step::Meet { node: node.to_owned() });
     let current_master = known.and_then(|line| line.master.as_ref());
     if current_master
         .is_some_and(|current_master| master.is_none_or(|master| master.id == *current_master))
     {
-        return Ok(Vec::new());
+        return Ok(Vec::from_iter(meet));
     }
     let master = match master {
         Some(master) => master,
         None => placement::masters_for(&[new_node], lines, zone)?[0],
     };
     let follow = Step::Follow { node: node.to_owned(), master: master.address.clone() };
-    let meet = known.is_none().then(|| Step::Meet { node: node.to_owned() });
     Ok(meet.into_iter().chain([follow]).collect())
 }
 
-/// Plans a node's removal: `moves` drains its slots, and its replicas are reassigned.
+/// Makes the replicas of each master that gets its first slots sync before those slots arrive.
+pub(super) fn sync_before_slots(lines: &[NodeLine], steps: &mut Vec<Step>) {
+    for master in masters(lines).filter(|line| line.slots.is_empty()) {
+        let is_arrival =
+            |step: &Step| matches!(step, Step::Move { to, .. } if *to == master.address);
+        let Some(first) = steps.iter().position(is_arrival) else { continue };
+        let replicas = master.replicas(lines).filter(|line| !line.is_down());
+        let syncs = replicas.map(|line| Step::Sync { node: line.address.clone() });
+        let missing: Vec<Step> = syncs.filter(|step| !steps.contains(step)).collect();
+        steps.splice(first..first, missing);
+    }
+}
+
+/// Plans a node's removal: `moves` drains its slots, and its replicas are reassigned. Those that are
+/// down cannot be, and leave with it.
 pub(super) fn remove(
     lines: &[NodeLine],
     node: &NodeLine,
@@ -145,7 +193,9 @@ pub(super) fn remove(
 ) -> anyhow::Result<Vec<Step>> {
     let mut steps = moves;
     let others: Vec<NodeLine> = lines.iter().filter(|line| line.id != node.id).cloned().collect();
-    let replicas: Vec<NodeLine> = node.replicas(lines).cloned().collect();
+    let (down, replicas): (Vec<NodeLine>, Vec<NodeLine>) =
+        node.replicas(lines).cloned().partition(NodeLine::is_down);
+    steps.extend(down.into_iter().map(|replica| Step::Forget { node: replica.address }));
     let masters = placement::masters_for(&replicas, &others, zone)?;
     steps.extend(replicas.into_iter().zip(masters).map(|(replica, master)| Step::Follow {
         node: replica.address,
@@ -156,7 +206,7 @@ pub(super) fn remove(
 }
 
 /// Plans a rolling restart with `command`, substituting `{node}`, `{host}` and `{port}`: replicas
-/// first, then each master after failing over to one of its replicas.
+/// first, then each master after failing over to one of its replicas. `lines` has the running nodes.
 ///
 /// # Errors
 /// Fails if a master with slots has no replica, unless an outage is allowed.
@@ -172,7 +222,7 @@ pub(super) fn upgrade(
     };
     let replicas = lines.iter().filter(|line| !line.has_flag("master"));
     let mut steps: Vec<Step> = replicas.map(restart).collect();
-    for master in masters(lines) {
+    for master in lines.iter().filter(|line| line.has_flag("master")) {
         match master.replicas(lines).next() {
             Some(replica) => steps.push(Step::TakeOver {
                 node: replica.address.clone(),

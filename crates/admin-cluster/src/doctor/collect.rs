@@ -61,6 +61,13 @@ pub(super) fn facts(access: &Access, options: &SentinelOptions) -> anyhow::Resul
         sentinels.extend(named.flat_map(sentinel_addresses));
         sentinels.sort();
         sentinels.dedup();
+        // The setting has only seeds, which may have been replaced since.
+        let report = (!sentinels.is_empty()).then(|| options.any_report(access).ok()).flatten();
+        let members = report.unwrap_or_default().sentinels;
+        let is_member = |name: &str| members.iter().any(|one| one.has_name(name));
+        let is_alias =
+            |seed: &str| options.identify(access, seed).is_ok_and(|it| is_member(&it.id));
+        sentinels.retain(|seed| members.is_empty() || is_member(seed) || is_alias(seed));
     }
     let source = options.source(access);
     let sentinels = parallel_map(&sentinels, |address| {
@@ -194,6 +201,11 @@ fn query_node(access: &Access, node: &Node, is_cluster: bool) -> Result<Diagnost
     reply.hot_keys = read_hot_keys(&next());
     reply.open_slots = read_open_slots(next().as_str().unwrap_or_default());
     reply.moves = next().as_array().into_iter().flatten().filter_map(read_move).collect();
+    if is_master && !is_cluster {
+        let counts =
+            pipeline(&mut client, &[words("PUBSUB NUMSUB __sentinel__:hello")], &mut Vec::new())?;
+        reply.is_watched = pairs(&counts[0]).iter().any(|(_, count)| count.as_integer() > Some(0));
+    }
     if is_master {
         reply.large_keys = large_keys(&mut client, &mut reply.permission_errors)?;
     }

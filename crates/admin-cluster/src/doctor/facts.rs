@@ -64,6 +64,8 @@ pub(super) struct Diagnostics {
     pub(super) open_slots: Vec<String>,
     /// Running slot moves: the slots and the start time in Unix seconds.
     pub(super) moves: Vec<(String, i64)>,
+    /// Whether a client subscribes to the hello channel of the Redis Sentinel protocol.
+    pub(super) is_watched: bool,
     /// Permission errors returned for the queries.
     pub(super) permission_errors: Vec<String>,
 }

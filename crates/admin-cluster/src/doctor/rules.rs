@@ -9,6 +9,7 @@
 mod copies;
 mod disks;
 mod regions;
+mod survival;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -76,7 +77,8 @@ const RULES: &[(&str, Rule)] = &[
     ("masterauth", masterauth),
     ("certificate", certificate),
     ("encryption", disks::encryption),
-    ("one-host", one_host),
+    ("survival", survival::fatal_failures),
+    ("not-adopted", survival::not_adopted),
     ("link-down", link_down),
     ("replica-behind", replica_behind),
     ("copy-falls-behind", copies::falling_behind),
@@ -211,7 +213,7 @@ fn unreachable(facts: &Facts) -> Vec<RuleHit> {
             && node.master.as_ref().is_none_or(|master| facts.reachable().any(|(it, _)| it.address == *master));
         let start = "Start it with its data directory, or see why it cannot be reached. If it is gone for good";
         let advice = match (is_redundant, facts.status.is_some()) {
-            (true, _) => format!("{start}: slotward cluster remove."),
+            (true, _) => format!("{start}: slotward cluster replace, or slotward cluster remove."),
             (false, true) => format!("{start}, {RECOVER_ADVICE}"),
             (false, false) => "See why it cannot be reached. Do not start a master without its data: its replicas \
                                would become empty, too. See \"Losses\" in docs/operate/troubleshooting.md."
@@ -275,7 +277,8 @@ fn sentinels(facts: &Facts) -> Vec<RuleHit> {
         all.push((Level::Serious, format!("{why}: no failover is possible"), nodes, advice));
     }
     let what = "a sentinel does not answer";
-    let advice = "Start it with its data directory: failovers need a majority of all sentinels.";
+    let advice = "Start it with its data directory, or run slotward cluster replace: failovers need a majority of all \
+        sentinels.";
     all.extend(hit_if_any(
         Level::Warning,
         what,
@@ -494,36 +497,6 @@ fn certificate(facts: &Facts) -> Vec<RuleHit> {
     .into_iter()
     .flatten()
     .collect()
-}
-
-/// Single-host clusters are not reported: they are tests or unavoidable.
-fn one_host(facts: &Facts) -> Vec<RuleHit> {
-    let hosts: BTreeSet<&str> = facts.nodes.iter().map(Node::host).collect();
-    let zone =
-        |node: &Node| node.diagnostics().map_or("", |it| it.text("availability_zone")).to_owned();
-    let zones: BTreeSet<String> =
-        facts.nodes.iter().map(zone).filter(|zone| !zone.is_empty()).collect();
-    let colocated = |domain_of: &dyn Fn(&Node) -> String| {
-        let is_colocated = |(master, replicas): &(&Node, Vec<&Node>)| {
-            let domain = domain_of(master);
-            !domain.is_empty()
-                && !replicas.is_empty()
-                && replicas.iter().all(|node| domain_of(node) == domain)
-        };
-        let shards = facts.shards().filter(is_colocated);
-        shards.map(|(master, _)| master.address.clone()).collect::<Vec<String>>()
-    };
-    let advice = "Give it a replica elsewhere: slotward cluster add HOST:PORT --replica-of MASTER.";
-    let same_host =
-        if hosts.len() > 1 { colocated(&|node| node.host().to_owned()) } else { Vec::new() };
-    let same_zone = if zones.len() > 1 { colocated(&zone) } else { Vec::new() };
-    let same_zone = same_zone.into_iter().filter(|master| !same_host.contains(master)).collect();
-    let what = "this master and all its replicas run on one host";
-    let by_zone = "this master and all its replicas run in one zone";
-    hit_if_any(Level::Serious, what, same_host, advice)
-        .into_iter()
-        .chain(hit_if_any(Level::Warning, by_zone, same_zone, advice))
-        .collect()
 }
 
 // --- replicas

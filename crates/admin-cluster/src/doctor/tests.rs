@@ -51,20 +51,31 @@ fn node(address: &str, master: Option<&str>, slots: &[(u16, u16)]) -> Node {
 /// Two masters and their replicas on separate hosts, and three sentinels.
 fn healthy() -> Facts {
     let member = |number| SentinelReport {
-        silence_ms: 0,
         address: format!("s{number}:1"),
         grpc_address: format!("s{number}:2"),
         down: false,
         voter: true,
+        ..SentinelReport::default()
     };
-    let master = NodeReport { address: "a:1".to_owned(), ..NodeReport::default() };
-    let shard =
-        ShardReport { state: "ok".to_owned(), members: vec![master], ..ShardReport::default() };
+    let in_sync = |address: &str, role: &str| NodeReport {
+        address: address.to_owned(),
+        role: role.to_owned(),
+        state: "online".to_owned(),
+        link: Some("up".to_owned()),
+        promotable: true,
+        ..NodeReport::default()
+    };
+    let shard = |master: &str, replica| ShardReport {
+        name: master.to_owned(),
+        state: "ok".to_owned(),
+        members: vec![in_sync(master, "master"), in_sync(replica, "replica")],
+        ..ShardReport::default()
+    };
     let group = Report {
         authentication: "enforced".to_owned(),
         leader: Some("s1:1".to_owned()),
         sentinels: (1..=3).map(member).collect(),
-        shards: vec![shard],
+        shards: vec![shard("a:1", "c:1"), shard("b:1", "d:1")],
         ..Report::default()
     };
     let sentinel = |number| Sentinel { address: format!("s{number}:1"), reply: Ok(group.clone()) };
@@ -186,8 +197,18 @@ const FAULTS: &[(&str, Level, Plant)] = &[
     ("certificate", Level::Warning, |it| {
         set(it, 1, "slotward_tls_certificate_expires", NOW + 20 * 86_400);
     }),
-    ("one-host", Level::Serious, |it| it.nodes[2].address = "a:2".to_owned()),
-    ("one-host", Level::Warning, |it| {
+    ("survival", Level::Serious, |it| status(it).shards[0].members[1].address = "a:2".to_owned()),
+    ("survival", Level::Serious, |it| status(it).shards[0].members[1].priority = Some(0)),
+    ("survival", Level::Serious, |it| {
+        status(it).shards[0].members[1].unreached.push("s1:1".to_owned())
+    }),
+    ("survival", Level::Warning, |it| status(it).sentinels[2].address = "s2:3".to_owned()),
+    ("not-adopted", Level::Warning, |it| {
+        (it.status, it.sentinels) = (None, Vec::new());
+        at(it, 0).is_watched = true;
+    }),
+    ("survival", Level::Warning, |it| {
+        (it.status, it.sentinels) = (None, Vec::new());
         for (index, zone) in ["x", "y", "x", "z"].into_iter().enumerate() {
             set(it, index, "availability_zone", zone);
         }

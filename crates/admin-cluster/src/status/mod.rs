@@ -1,7 +1,9 @@
 //! `slotward cluster status`: the cluster's state as reported by its sentinels and nodes.
 
 mod bare;
+mod layout;
 mod node_stats;
+mod predict;
 mod report;
 mod source;
 mod table;
@@ -16,6 +18,7 @@ use serde::Deserialize;
 use slotward_admin_client::access::Access;
 use slotward_admin_client::output::print_line;
 
+pub(crate) use layout::describe as describe_failures;
 pub(crate) use report::{NodeReport, SentinelReport};
 pub use report::{Report, ShardReport, TakeoverReport};
 pub(crate) use source::sentinel_addresses;

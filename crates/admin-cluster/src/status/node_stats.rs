@@ -14,6 +14,8 @@ use slotward_admin_client::copies::CopyStatus;
 use slotward_resp::info::field;
 use slotward_types::host_port;
 
+use super::NodeReport;
+
 /// Maximum number of nodes queried concurrently.
 const CONCURRENCY: usize = 32;
 
@@ -43,6 +45,9 @@ pub(crate) struct NodeStats {
     /// The full syncs, backups and slot moves that the node is sending.
     #[serde(default)]
     pub(crate) copies: Vec<CopyStatus>,
+    /// Whether the node is reading its files.
+    #[serde(default)]
+    pub(crate) loading: bool,
     /// The error, if the node could not be queried.
     pub(crate) silent: Option<String>,
 }
@@ -74,6 +79,7 @@ impl NodeStats {
             open_slots: number("slotward_open_slots"),
             link_error: error.filter(|_| !is_up),
             copies: CopyStatus::from_info(info),
+            loading: number("loading") == Some(1),
             silent: None,
         }
     }
@@ -115,9 +121,14 @@ pub(super) fn add(document: &mut Value, access: &Access, timeout: Duration) {
     let mut reported = reported.into_inner();
     for_each_node(document, |node| {
         let stats = reported.remove(&address(node)).unwrap_or_default();
-        if let (Value::Object(node), Ok(Value::Object(stats))) = (node, serde_json::to_value(stats))
+        if let (Value::Object(node), Ok(Value::Object(stats))) =
+            (&mut *node, serde_json::to_value(stats))
         {
             node.extend(stats);
+        }
+        // Only the node knows that it is loading.
+        if let Ok(report) = NodeReport::deserialize(&*node) {
+            node["fitness"] = report.fitness().name().into();
         }
     });
 }

@@ -1,14 +1,18 @@
 //! The parts of the cluster status document that the CLI reads.
 
 use serde::Deserialize;
+use slotward_topology::Fitness;
 use slotward_types::host_port;
 
 use super::node_stats::NodeStats;
+use crate::apply::is_same_address;
 
 /// A sentinel's status document, defined in `status.rs` of the sentinel crate. Unused fields are
 /// ignored.
 #[derive(Debug, Clone, Default, Deserialize)]
 pub struct Report {
+    /// The name of the sentinels' group.
+    pub(crate) group: Option<String>,
     /// The address of the leader.
     pub leader: Option<String>,
     /// How the gRPC port is protected; empty before version 0.3.
@@ -39,8 +43,14 @@ pub struct Report {
 }
 
 /// A sentinel, as seen by the reporting sentinel.
-#[derive(Debug, Clone, Deserialize)]
+#[derive(Debug, Clone, Default, Deserialize)]
 pub struct SentinelReport {
+    /// The sentinel's ID.
+    #[serde(default)]
+    pub(crate) id: String,
+    /// The sentinel's zone, or empty.
+    #[serde(default)]
+    pub(crate) zone: String,
     /// The sentinel's client address.
     pub address: String,
     /// The sentinel's gRPC address, used by nodes and sentinels.
@@ -132,6 +142,11 @@ pub struct NodeReport {
     pub(crate) link: Option<String>,
     /// The node's replication offset.
     pub(crate) offset: Option<u64>,
+    /// The epoch of the node's data; 0 if it has none of its shard.
+    pub(crate) history_epoch: Option<u64>,
+    /// The voters to which the node has no stream.
+    #[serde(default)]
+    pub(crate) unreached: Vec<String>,
     /// The node's replication lag in bytes.
     pub(crate) lag: Option<u64>,
     /// Whether the node accepts writes.
@@ -183,7 +198,19 @@ impl ShardReport {
     }
 }
 
+impl SentinelReport {
+    /// Whether this is the sentinel's address or ID.
+    pub(crate) fn has_name(&self, name: &str) -> bool {
+        self.id == name || is_same_address(&self.address, name)
+    }
+}
+
 impl NodeReport {
+    /// Whether the node announces this address, with or without TLS.
+    pub(crate) fn has_address(&self, address: &str) -> bool {
+        is_same_address(&self.address, address) || is_same_address(&self.endpoint(true), address)
+    }
+
     /// Whether the node is running.
     pub(crate) fn is_online(&self) -> bool {
         self.state == "online" && self.connected != Some(false)
@@ -198,8 +225,7 @@ impl NodeReport {
 
     /// Whether the node is a replica to which its master can hand over.
     pub(crate) fn can_take_over(&self) -> bool {
-        let is_usable = !self.dns_stale && self.disk_fault().is_none();
-        self.role != "master" && self.is_in_sync() && is_usable && self.priority != Some(0)
+        self.fitness() == Fitness::Promotable && !self.dns_stale && self.disk_fault().is_none()
     }
 
     /// What is wrong with the disk of a running node, such as `hung`.
@@ -220,6 +246,25 @@ impl Report {
     /// All nodes, in shards or not.
     pub fn nodes(&self) -> impl Iterator<Item = &NodeReport> {
         self.shards.iter().flat_map(|shard| &shard.members).chain(&self.unassigned)
+    }
+
+    /// The nodes that are in a shard or have joined the cluster.
+    pub(crate) fn members(&self) -> impl Iterator<Item = &NodeReport> {
+        self.nodes().filter(|node| node.met || !node.role.is_empty())
+    }
+
+    /// The node with this ID or address. Of two at one address, this is the one that runs.
+    pub(crate) fn node(&self, name: &str) -> Option<&NodeReport> {
+        let named = self.nodes().filter(|node| node.id == name || node.has_address(name));
+        named.max_by_key(|node| node.is_online())
+    }
+
+    /// Whether the sentinels run inside the nodes.
+    pub(crate) fn has_embedded_sentinels(&self) -> bool {
+        let is_in_node = |one: &SentinelReport| {
+            self.nodes().any(|node| node.is_online() && one.has_name(&node.address))
+        };
+        self.sentinels.iter().any(|one| !one.down && is_in_node(one))
     }
 
     /// The members of shards that are suspected or failed.
@@ -351,11 +396,10 @@ mod tests {
 
     fn group(version: u64, down: &[bool]) -> Report {
         let sentinel = |(index, down): (usize, &bool)| SentinelReport {
-            grpc_address: String::new(),
-            silence_ms: 0,
             address: format!("s:{index}"),
             down: *down,
             voter: index < 3,
+            ..SentinelReport::default()
         };
         Report {
             leader: Some("s:0".to_owned()),

@@ -85,10 +85,62 @@ impl SentinelOptions {
         Ok(client)
     }
 
+    /// Asks the sentinel at this address who it is.
+    pub(crate) fn identify(
+        &self,
+        access: &Access,
+        address: &str,
+    ) -> anyhow::Result<SentinelIdentity> {
+        let status = self.connect(access, address)?.text(&["SENTINEL", "SLOTWARD-STATUS"])?;
+        serde_json::from_str(&status)
+            .with_context(|| format!("the sentinel {address} is too old: upgrade it"))
+    }
+
+    /// The first status that has sentinels and shards, or else the last one. A node that is starting
+    /// or has left knows only itself.
+    pub(crate) fn any_report(&self, access: &Access) -> anyhow::Result<Report> {
+        let source = self.source(access);
+        let mut last = None;
+        let mut failures = Vec::new();
+        for address in source.addresses.iter().chain(&access.known_nodes()) {
+            let reply = source.query(address, CALL_TIMEOUT);
+            match reply.and_then(|document| Ok(Report::deserialize(document)?)) {
+                Ok(report) if !report.sentinels.is_empty() && !report.shards.is_empty() => {
+                    return Ok(report);
+                }
+                Ok(report) => last = Some(report),
+                Err(error) => failures.push(error),
+            }
+        }
+        last.ok_or_else(|| source.error("state", failures))
+    }
+
+    /// Like [`SentinelOptions::any_report`], but fails without sentinels.
+    pub(crate) fn managed_report(&self, access: &Access) -> anyhow::Result<Report> {
+        let report = self.any_report(access)?;
+        let advice = if report.has_sentinels() {
+            "no sentinel answers: start them, or run `slotward cluster recover`"
+        } else {
+            "no sentinels manage these nodes. If the node in --cluster has left or is starting, name another"
+        };
+        anyhow::ensure!(!report.sentinels.is_empty(), advice);
+        Ok(report)
+    }
+
     /// Like `source`, but falls back to `nodes` if no sentinel is given.
     pub fn source_or(&self, access: &Access, nodes: Vec<String>) -> Source {
         self.source(&access.with_seeds(nodes))
     }
+}
+
+/// What a sentinel says about itself.
+#[derive(Debug, Deserialize)]
+pub(crate) struct SentinelIdentity {
+    pub(crate) id: String,
+    /// Its `zone` setting.
+    pub(crate) zone: String,
+    /// The name of its group, if it has one.
+    pub(crate) group: Option<String>,
 }
 
 /// A source of the cluster status.

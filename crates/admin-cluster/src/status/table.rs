@@ -3,6 +3,7 @@
 use comfy_table::{Table, presets};
 use slotward_admin_client::output::{format_duration, short_bytes};
 use slotward_admin_client::terminal;
+use slotward_topology::Fitness;
 
 use super::node_stats::NodeStats;
 use super::report::{MoveReport, NodeReport, Report, ShardReport, TakeoverReport};
@@ -138,6 +139,7 @@ fn notes(report: &Report, now: u64) -> Vec<String> {
         }
         None => {}
     }
+    lines.extend(report.survival_notes());
     lines.extend(report.problems());
     lines
 }
@@ -175,6 +177,7 @@ fn shard_label(shard: &ShardReport) -> String {
 fn node_cells(node: &NodeReport, role: &str, now: u64) -> Vec<String> {
     let number = |number: Option<u64>| number.map_or_else(String::new, |n| n.to_string());
     let state = match (role, node.state.as_str(), node.link.as_deref()) {
+        _ if node.fitness() == Fitness::Loading => Fitness::Loading.name().to_owned(),
         ("replica", "online", Some(link)) => format!("link {link}"),
         (_, state, _) => state.to_owned(),
     };
@@ -235,9 +238,10 @@ fn sentinel_summary(report: &Report) -> String {
     let members: Vec<String> = report
         .sentinels
         .iter()
-        .map(|sentinel| match sentinel.down {
-            true => format!("{} (down)", sentinel.address),
-            false => sentinel.address.clone(),
+        .map(|sentinel| match (sentinel.down, sentinel.voter) {
+            (true, _) => format!("{} (down)", sentinel.address),
+            (false, false) => format!("{} (no vote)", sentinel.address),
+            (false, true) => sentinel.address.clone(),
         })
         .collect();
     let leader = match (&report.leader, report.quorum_problem()) {

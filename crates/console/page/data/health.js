@@ -10,6 +10,25 @@ const NEARLY_FULL = 0.9;
 /** @param {import('./types.js').ClusterNode[]} nodes */
 const named = (nodes) => (nodes.length > 4 ? `${nodes.slice(0, 3).map((node) => node.address).join(', ')} and ${nodes.length - 3} other nodes` : nodes.map((node) => node.address).join(', '));
 
+/** @param {import('./types.js').Failure} failure */
+const described = ({ kind, name }) => `${kind} ${name}`;
+
+/**
+ * Says which failures the sentinels expect the cluster to survive. Empty without sentinels.
+ * @param {import('./types.js').Cluster} cluster
+ */
+export function survival(cluster) {
+  const failures = cluster.survival ?? [];
+  const kinds = ['node', 'sentinel', 'host', 'zone'].filter((kind) => failures.some((one) => one.kind === kind));
+  const survived = kinds.filter((kind) => failures.every((one) => one.kind !== kind || !one.loses.length));
+  const fatal = failures.filter((one) => one.loses.length).map(described);
+  const more = fatal.length > 4 ? ` and ${fatal.length - 4} more` : '';
+  return [
+    survived.length ? `Survives the loss of any one ${survived.join(' or ')}.` : '',
+    fatal.length ? `Would not survive the loss of ${fatal.slice(0, 4).join(', ')}${more}.` : '',
+  ].join(' ').trim();
+}
+
 /**
  * @param {import('./types.js').Cluster} cluster
  * @param {(id: string) => string} shardName
@@ -35,8 +54,11 @@ export function findings(cluster, shardName) {
   for (const shard of cluster.shards.filter((one) => one.serving)) {
     const replicas = cluster.nodes.filter((node) => node.shard === shard.id && node.role === 'replica');
     const ready = replicas.some((node) => node.reachable && node.inSync !== false && node.link !== 'down');
+    const fatal = cluster.survival?.find((one) => !one.has_all_nodes && one.loses.includes(shard.id));
     if (!ready && cluster.mode !== 'single' && !cluster.mastersOnly) {
       add('warn', `${shardName(shard.id)} has no replica ready for failover.`, 'If its master fails, the shard becomes unavailable. Start a replica, or wait until one has caught up.');
+    } else if (fatal) {
+      add('warn', `${shardName(shard.id)} would not survive the loss of ${described(fatal)}.`, '“slotward cluster doctor” says what it lacks.');
     }
   }
   const deaf = cluster.sentinels.filter((one) => !one.reachable);

@@ -41,6 +41,8 @@
  * @property {string} state
  * @property {number?} [startedMs]
  *
+ * @typedef {{kind: 'node' | 'sentinel' | 'host' | 'zone', name: string, loses: string[], has_all_nodes: boolean}} Failure
+ *
  * @typedef {object} Cluster
  * @property {'cluster' | 'group' | 'single'} mode
  * @property {string?} [name]
@@ -50,6 +52,7 @@
  * @property {ClusterNode[]} nodes
  * @property {Shard[]} shards
  * @property {Sentinel[]} sentinels
+ * @property {Failure[]} [survival]  What the loss of each member, host and zone would cost.
  * @property {Move[]} moves
  *
  * @typedef {{calls: number, usec: number, p50?: number?, p99?: number?}} CommandLoad

@@ -5,7 +5,7 @@ import { link } from '../data/address.js';
 import { messageOf } from '../data/api.js';
 import { shardIndex, shardName, state } from '../data/cluster.js';
 import { duration, plural, short, size, slotCount, slotRanges } from '../data/format.js';
-import { findings } from '../data/health.js';
+import { findings, survival } from '../data/health.js';
 import { colourOf } from '../parts/colours.js';
 import { move } from '../parts/move.js';
 import { spark } from '../parts/spark.js';
@@ -29,6 +29,7 @@ export class Topology {
         <ul class="findings" aria-label="Problems">
           ${found.map(({ level, text, advice }) => html`<li class=${`finding ${level}-finding`}><strong>${text}</strong> ${advice}</li>`)}
         </ul>` : nothing}
+      ${survival(cluster) ? html`<p class="note">${survival(cluster)}</p>` : nothing}
       ${moves(cluster.moves)}
       <section class="card">
         <table class="nodes">

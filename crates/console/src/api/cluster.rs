@@ -103,6 +103,7 @@ fn document(cluster: &Cluster, results: &NodeResults<Info>, slot_moves: &[Value]
         "nodes": results.iter().map(|(entry, info)| node(entry, info, results)).collect::<Vec<_>>(),
         "shards": shards.collect::<Vec<_>>(),
         "sentinels": cluster.sentinels,
+        "survival": cluster.survival,
         "moves": slot_moves,
     }))
 }

@@ -138,6 +138,17 @@ fn replicas_go_to_masters_lacking_them() {
 }
 
 #[test]
+fn a_dead_replica_protects_nobody_and_is_not_waited_for() {
+    let mut lines = cluster();
+    lines[4].flags.push("fail".to_owned());
+    lines.remove(2);
+    let nowhere = |_: &NodeLine| String::new();
+    assert_eq!(moved(&add_replica(&lines, "h:6", None, nowhere).unwrap())[1], "h:6 follows h:2");
+    let steps = remove(&lines, &lines[1], Vec::new(), nowhere).unwrap();
+    assert_eq!(moved(&steps), ["h:5 leaves the cluster", "h:2 leaves the cluster"]);
+}
+
+#[test]
 fn masters_are_upgraded_after_failover() {
     let mut lines = cluster();
     assert!(upgrade(&lines, "", false).is_err(), "h:3 has no replica");

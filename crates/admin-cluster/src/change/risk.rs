@@ -1,0 +1,133 @@
+//! Refuses a plan after which the deployment would survive less, unless the operator has accepted
+//! that by name.
+
+use anyhow::bail;
+use slotward_admin_client::access::Access;
+use slotward_resp::info::field;
+use slotward_topology::survival::{Layout, Loss};
+
+use super::plan::Step;
+use crate::CALL_TIMEOUT;
+use crate::apply::is_same_address;
+use crate::status::{NodeReport, Report, SentinelOptions, SentinelReport};
+
+/// Checks plans against the current status.
+pub(super) struct RiskCheck<'a> {
+    pub(super) access: &'a Access,
+    pub(super) sentinels: &'a SentinelOptions,
+    /// The values of `--accept-risk`.
+    pub(super) accepted: &'a [String],
+}
+
+impl RiskCheck<'_> {
+    /// Without sentinels, nothing is known about failover and nothing is refused.
+    pub(super) fn check(&self, report: &Report, steps: &[Step]) -> anyhow::Result<()> {
+        if report.sentinels.is_empty() {
+            return Ok(());
+        }
+        let mut after = report.clone();
+        for step in steps {
+            self.predict(&mut after, step);
+        }
+        if report.has_embedded_sentinels() {
+            after.choose_embedded_voters();
+        }
+        refuse_new_risks(&report.layout(), &after.layout(), self.accepted)
+    }
+
+    /// A step whose node cannot be found has no effect. Executing it reports the cause.
+    fn predict(&self, report: &mut Report, step: &Step) -> Option<()> {
+        match step {
+            Step::Meet { node } => {
+                let node = NodeReport { met: true, ..self.node(report, node) };
+                report.put(node);
+            }
+            Step::Attend { node, group } => {
+                let master =
+                    report.shards.iter().find(|shard| shard.name == *group)?.members[0].clone();
+                report.follow(self.node(report, node), &master);
+            }
+            Step::Follow { node, master } => {
+                report.follow(self.node(report, node), &self.node(report, master));
+            }
+            Step::Sync { node } => report.sync(self.node(report, node)),
+            Step::Move { from, to, slots } => {
+                report.move_slots(&self.node(report, from), &self.node(report, to), slots);
+            }
+            Step::TakeOver { node, .. } => report.hand_over(self.node(report, node)),
+            Step::Forget { node } => report.remove(&report.node(node)?.clone()),
+            Step::Admit { sentinel } => {
+                let new = self.sentinel(report, sentinel);
+                report.sentinels.retain(|one| !is_same_address(&one.address, &new.address));
+                report.sentinels.push(new);
+            }
+            Step::Retire { sentinel } => report.sentinels.retain(|one| !one.has_name(sentinel)),
+            Step::Stop { .. } | Step::Restart { .. } => {}
+        }
+        Some(())
+    }
+
+    /// The running node that a step names. It may be new, or announce another address.
+    fn node(&self, report: &Report, name: &str) -> NodeReport {
+        if let Some(node) = report.node(name).filter(|node| node.is_online()) {
+            return node.clone();
+        }
+        let mut client = self.access.connect_with_timeout(name, CALL_TIMEOUT).ok();
+        let mut ask = |command: &[&str]| client.as_mut()?.text(command).ok();
+        let id = ask(&["CLUSTER", "MYID"]).unwrap_or_else(|| name.to_owned());
+        let info = ask(&["INFO", "server"]).unwrap_or_default();
+        report.nodes().find(|node| node.id == id).cloned().unwrap_or_else(|| NodeReport {
+            id,
+            address: name.to_owned(),
+            state: "online".to_owned(),
+            zone: field(&info, "availability_zone").unwrap_or_default().to_owned(),
+            ..NodeReport::default()
+        })
+    }
+
+    /// The sentinel at this address, as a voter.
+    fn sentinel(&self, report: &Report, address: &str) -> SentinelReport {
+        let status = self.sentinels.identify(self.access, address).ok();
+        let known =
+            status.as_ref().and_then(|it| report.sentinels.iter().find(|one| one.id == it.id));
+        let own_zone = status.as_ref().map(|it| it.zone.clone()).filter(|zone| !zone.is_empty());
+        let host = slotward_types::host_port::host(address);
+        let neighbour =
+            report.nodes().find(|node| slotward_types::host_port::host(&node.address) == host);
+        let zone = own_zone.or_else(|| Some(neighbour?.zone.clone())).unwrap_or_default();
+        let new = SentinelReport { address: address.to_owned(), zone, ..SentinelReport::default() };
+        SentinelReport { voter: true, down: false, ..known.cloned().unwrap_or(new) }
+    }
+}
+
+fn refuse_new_risks(before: &Layout, after: &Layout, accepted: &[String]) -> anyhow::Result<()> {
+    let is_accepted = |loss: Loss<'_>| {
+        let shards = before.shards.iter().chain(&after.shards);
+        let members = shards
+            .filter(|shard| Loss::Shard(&shard.name) == loss)
+            .flat_map(|shard| &shard.members);
+        let mut names = members.map(|member| member.place.address.as_str()).chain([loss.name()]);
+        names.any(|name| accepted.iter().any(|word| word == name))
+    };
+    let mut risks = after.new_risks(before);
+    risks.retain(|(loss, _)| !is_accepted(*loss));
+    if risks.is_empty() {
+        return Ok(());
+    }
+    let describe = |loss: &Loss<'_>| match loss {
+        Loss::Shard(name) if before.shards.iter().all(|shard| shard.name != *name) => {
+            "the new shard".to_owned()
+        }
+        loss => loss.to_string(),
+    };
+    let causes = risks
+        .iter()
+        .map(|(loss, domain)| format!("{} would not survive the loss of {domain}", describe(loss)));
+    let options = risks.iter().map(|(loss, _)| format!("--accept-risk {}", loss.name()));
+    bail!(
+        "after this plan, {}. Add a replica or a sentinel elsewhere first (`add --master` takes \
+         --with-replica), or pass {}",
+        causes.collect::<Vec<_>>().join(", and "),
+        options.collect::<Vec<_>>().join(" ")
+    )
+}
