@@ -16,6 +16,7 @@ class Connection(resp.Connection):
     def __init__(self, address, context, timeout_s):
         host, _, port = address.rpartition(":")
         self.socket = socket.create_connection((host, int(port)), timeout_s)
+        self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         if context:
             self.socket = context.wrap_socket(self.socket)
         self.file = self.socket.makefile("rb")

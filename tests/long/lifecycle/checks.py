@@ -22,9 +22,9 @@ def check_files(site):
 
 def check_settings(site):
     for node in site.nodes():
-        for name, value in site.settings[node.group].items():
+        for name, value in site.settings.items():
             require("settings-spread", f"{node} to have {name} {value}",
-                    lambda: node.call("CONFIG", "GET", name)[1].decode() == value)
+                    lambda: node.poll("CONFIG", "GET", name)[1].decode() == value)
 
 
 def check_voters(site):
@@ -61,7 +61,7 @@ def _check_completeness(site, claims):
     expected = {member.address for member in running} | {member.host for member in running}
     expected |= {member.machine.zone for member in running if member.machine.zone}
     if missing := expected - {claim.name for claim in claims}:
-        raise Fault("claim-is-complete", f"`survival` says nothing of {sorted(missing)}")
+        site.record(Fault("claim-is-complete", f"`survival` says nothing of {sorted(missing)}"))
 
 
 def _require_loss(site, report, claim):

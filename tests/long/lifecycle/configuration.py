@@ -39,7 +39,8 @@ def _node(deployment, access, member, contacts):
     if deployment.database:
         lines.append("min-replicas-to-write 1")
     if deployment.is_cluster:
-        lines.append("cluster-enabled yes")
+        # Otherwise the loss of one shard would stop all.
+        lines += ["cluster-enabled yes", "cluster-require-full-coverage no"]
     if deployment.is_monitored:
         master = contacts.masters[member.group]
         return lines if master == member.address else [*lines, f"replicaof {master.replace(':', ' ')}"]

@@ -51,9 +51,10 @@ def rotate_certificates(site):
 
 
 def change_setting(site):
-    group, value = site.random.choice(site.groups), str(site.random.randrange(200, 999))
-    site.tools.run("cluster", "config", f"slowlog-max-len={value}", group=group)
-    site.settings[group]["slowlog-max-len"] = value
+    value = str(site.random.randrange(200, 999))
+    for group in site.groups:
+        site.tools.run("cluster", "config", f"slowlog-max-len={value}", group=group)
+    site.settings["slowlog-max-len"] = value
 
 
 def edit_files(site):

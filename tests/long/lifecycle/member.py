@@ -25,7 +25,7 @@ class Member:
         self.folder = site.folder / f"{len(site.everyone):02}-{kind}-{machine.ip}-{port}"
         self.directory, self.file, self.log_path = (self.folder / name for name in ("data", "conf", "log"))
         self.directory.mkdir(parents=True)
-        self.process, self.forwarders = None, []
+        self.process, self.forwarders, self.connection = None, [], None
         # Settings that the operator has written into the file.
         self.edits = {}
 
@@ -61,8 +61,22 @@ class Member:
     def call(self, *command, **options):
         return self.access.call(self.address, *command, **options)
 
+    def poll(self, *command):
+        """Like `call`, but keeps the connection: handshakes would take most of a TLS walk's time."""
+        try:
+            self.connection = self.connection or self.access.connect(self.address)
+            return self.connection.call(*command)
+        except OSError:
+            self._disconnect()
+            raise
+
+    def _disconnect(self):
+        if self.connection:
+            self.connection.close()
+            self.connection = None
+
     def info(self, section):
-        return dict(line.split(":", 1) for line in self.call("INFO", section).splitlines() if ":" in line)
+        return dict(line.split(":", 1) for line in self.poll("INFO", section).splitlines() if ":" in line)
 
     def start(self, *options):
         assert not self.is_running
@@ -82,7 +96,7 @@ class Member:
     def wait_until_listening(self):
         def replies():
             self.check_process()
-            return self.call("INFO", "server")
+            return self.info("server")
         require("starts", f"{self} to reply", replies)
 
     def kill(self):
@@ -96,6 +110,7 @@ class Member:
 
     def wait_until_gone(self):
         require("stops", f"{self} to exit", lambda: self.process.poll() is not None)
+        self._disconnect()
         for forwarder in self.forwarders:
             forwarder.kill()
             forwarder.wait()

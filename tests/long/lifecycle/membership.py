@@ -6,8 +6,6 @@ from . import configuration
 from .access import Refused
 from .faults import Fault, require
 
-MAX_NODES, MAX_SHARDS = 9, 3
-
 
 class NotNow(Exception):
     pass
@@ -46,12 +44,7 @@ def _start_node(site, group=None):
     return node
 
 
-def _node_count(site):
-    return sum(member.is_node for member in site.members)
-
-
 def add_replica(site):
-    only_if(_node_count(site) < MAX_NODES)
     node = _start_node(site, site.random.choice(site.groups))
     if not site.deployment.is_cluster:
         site.members.append(node)
@@ -84,10 +77,7 @@ def remove_replica(site):
 
 
 def add_shard(site):
-    deployment = site.deployment
-    only_if(len(site.report().shards) < MAX_SHARDS)
-    only_if(_node_count(site) + deployment.copies <= MAX_NODES)
-    master, *replicas = (_start_node(site) for _ in range(deployment.copies))
+    master, *replicas = (_start_node(site) for _ in range(site.deployment.copies))
     # An operator may well try the master alone first.
     if site.random.random() < 0.5 and site.tools.change(
             "add", master.address, "--master", accepts_risk=False, then=lambda: site.members.append(master)):
@@ -101,7 +91,7 @@ def add_shard(site):
 def remove_shard(site):
     """Its replicas go to the other shards."""
     report = site.report()
-    only_if(len(report.shards) > 2 and len(site.nodes()) > 4)
+    only_if(len(site.nodes()) > 4)
     whole = (shard for shard in report.shards if report.copies(shard) == report.addresses(shard))
     master = site.at(report.addresses(pick(site, whole))[0])
     site.tools.release.remove(master, then=lambda: site.retire(master))
@@ -128,7 +118,7 @@ def _next_contacts(site, arriving, leaving=()):
 
 
 def add_sentinel(site):
-    only_if(len(site.sentinels()) < 5 and (site.tools.release.has_membership or site.deployment.joining != "peers"))
+    only_if(site.tools.release.has_membership or site.deployment.joining != "peers")
     sentinel = site.new_member("sentinel", site.new_machine())
     is_in_own_file = site.random.random() < 0.5 or not site.tools.release.has_membership
     site.install(sentinel, _next_contacts(site, [sentinel]) if is_in_own_file else site.contacts())
@@ -137,7 +127,6 @@ def add_sentinel(site):
 
 
 def remove_sentinel(site):
-    only_if(len(site.sentinels()) > 3)
     sentinel = pick(site, site.sentinels())
     maybe_crash(site, sentinel)
 

@@ -1,6 +1,7 @@
 """The steps that depend on the release. The walk also runs on 0.5.0, to show that it finds that release's faults."""
 
 import contextlib
+import json
 
 from support import harness
 
@@ -137,7 +138,8 @@ class Previous(Current):
             for sentinel in self.site.sentinels():
                 self.site.stop(sentinel)
                 self.site.start(sentinel)
-                self.site.settle()
+                require("quorum", f"{sentinel} to return",
+                        lambda: json.loads(sentinel.call("SENTINEL", "SLOTWARD-STATUS"))["quorum"])
 
 
 def detect(site):

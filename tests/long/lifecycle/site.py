@@ -1,9 +1,9 @@
 """A running deployment, and the operator's idea of who belongs to it."""
 
 import contextlib
+import datetime
 import itertools
 import json
-import time
 from typing import NamedTuple
 
 from . import configuration
@@ -32,8 +32,8 @@ class Site(contextlib.AbstractContextManager):
         self.groups = [None] if deployment.is_cluster else ["mymaster", "other"][:deployment.shards]
         self.members, self.everyone = [], []
         self.first_contacts = None
-        # Cluster-wide settings by group.
-        self.settings = {group: {} for group in self.groups}
+        # The cluster-wide ones.
+        self.settings = {}
         # Those after which the walk can go on.
         self.faults = []
         self.tools, self.writers = Tools(self), Writers(self)
@@ -46,7 +46,7 @@ class Site(contextlib.AbstractContextManager):
     def note(self, text):
         # UTC, like the members' logs.
         with open(self.folder / "walk.log", "a") as log:
-            print(f"{time.strftime('%T', time.gmtime())}.{int(time.time() % 1 * 1000):03} {text}", file=log)
+            print(datetime.datetime.now(datetime.UTC).time().isoformat("milliseconds"), text, file=log)
 
     def record(self, fault):
         self.note(f"FAULT {fault}")
@@ -154,9 +154,12 @@ class Site(contextlib.AbstractContextManager):
         last = None
         for sentinel in self.sentinels():
             try:
-                last = json.loads(sentinel.call(*command))
-                if last["leader"] and last["me"] != last["leader"] and not self.deployment.is_embedded:
-                    last = json.loads(self.access.call(last["leader"], *command))
+                last = json.loads(sentinel.poll(*command))
+                # The others may be behind.
+                for leader in self.sentinels():
+                    if leader.address == last["leader"] != last["me"]:
+                        last = json.loads(leader.poll(*command))
+                        break
                 if last["quorum"]:
                     return Report(last)
             except OSError as error:

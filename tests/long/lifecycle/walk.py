@@ -13,6 +13,7 @@ from .faults import Fault
 from .membership import NotNow
 from .site import Site
 
+MAX_NODES, MAX_SHARDS = 9, 3
 SLOW_SYNC_S = 6
 # What can happen during a procedure.
 REPLICA_DOWN, SLOW_SYNC, INTERRUPTED = "a replica is down", "full syncs are slow", "interrupted"
@@ -55,7 +56,9 @@ class Result(NamedTuple):
     seconds: float
 
 
-def _suitable(chosen):
+def _suitable(site):
+    """Rules out what is plain from the start, before a replica is killed for nothing."""
+    chosen, sizes = site.deployment, [len(shard["members"]) for shard in site.report().shards]
     unsuitable = {maintenance.restore_dump} if chosen.is_cluster else {
         membership.move_replica, membership.add_shard, membership.remove_shard, membership.rebalance,
         maintenance.upgrade}
@@ -65,6 +68,18 @@ def _suitable(chosen):
         unsuitable.add(membership.replace_machine)
     if not chosen.tls:
         unsuitable.add(maintenance.rotate_certificates)
+    if len(sizes) < MAX_SHARDS:
+        unsuitable.add(membership.remove_shard)
+    if len(sizes) >= MAX_SHARDS or sum(sizes) + chosen.copies > MAX_NODES:
+        unsuitable.add(membership.add_shard)
+    if sum(sizes) >= MAX_NODES:
+        unsuitable.add(membership.add_replica)
+    if max(sizes) <= (3 if chosen.database else 1):
+        unsuitable |= {membership.move_replica, membership.remove_replica}
+    if len(site.sentinels()) <= 3:
+        unsuitable.add(membership.remove_sentinel)
+    if len(site.sentinels()) >= 5:
+        unsuitable.add(membership.add_sentinel)
     return [procedure for procedure in PROCEDURES if procedure not in unsuitable]
 
 
@@ -100,8 +115,9 @@ def _under(site, circumstances):
         raise NotNow
 
 
-def _perform(site, procedures, steps):
+def _perform(site, only, steps):
     """One of the procedures that apply."""
+    procedures = [procedure for procedure in _suitable(site) if not only or procedure.__name__ in only]
     for _ in range(100 if procedures else 0):
         (procedure,) = site.random.choices(procedures, [PROCEDURES[one][0] for one in procedures])
         circumstances = [one for one in PROCEDURES[procedure][1] if site.random.random() < 0.25]
@@ -134,7 +150,6 @@ def run(folder, seed, count, only=None):
     """Takes over the process: see `network.in_own_process`."""
     generator, started = random.Random(seed), time.monotonic()
     chosen = deployment.choose(seed, generator)
-    procedures = [procedure for procedure in _suitable(chosen) if not only or procedure.__name__ in only]
     steps, faults = [], []
     with Site(folder, chosen, generator) as site, contextlib.ExitStack() as cleanup:
         def collect():
@@ -148,7 +163,7 @@ def run(folder, seed, count, only=None):
             if backup:
                 cleanup.callback(backup.stop)
             for _ in range(count):
-                _perform(site, procedures, steps)
+                _perform(site, only, steps)
                 _check(site, backup)
                 collect()
         except Fault as fault:

@@ -56,7 +56,8 @@ class Writer(threading.Thread):
                 return self.connection.call(*command)
             except OSError as error:
                 self.last_error = error
-                if self.connection:
+                # Only a master replies that it lacks replicas, so there is no other to look for.
+                if self.connection and not str(error).startswith("NOREPLICAS"):
                     self.connection.close()
                     self.connection = None
                 if str(error).startswith("MOVED"):
