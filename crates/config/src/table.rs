@@ -758,9 +758,9 @@ settings! {
         "10000" => row(Int(0, MAX)).stored();
 
     // Slotward's own: the sentinels, leases and the control plane.
-    /// Sentinel addresses, as `host:port` or `host:port@grpcport`; empty for a standalone node.
+    /// Sentinels for the first contact, as `host:port` or `host:port@grpcport`; empty for a standalone node.
     sentinels: Vec<SentinelAddress> = "sentinels", "" => row(Words).at_start();
-    /// (Sentinel) all members of the group, this one included.
+    /// (Sentinel) the first members of the group. A sentinel that is not among them joins it.
     peers: Vec<SentinelAddress> = "peers", "" => row(Words).at_start();
     /// (Sentinel) seed sentinels, used to discover the rest of the group.
     seeds: Vec<SentinelAddress> = "seeds", "" => row(Words).at_start();

@@ -275,11 +275,14 @@ impl Layout {
     /// there is a replica to promote.
     pub fn new_risks<'a>(&'a self, before: &Layout) -> Vec<(Loss<'a>, Domain<'a>)> {
         let old_risks = before.risks();
-        // What one process loses, its host and its zone lose too, even if they had no name yet.
+        // What a process or a host loses, its zone loses too, even if that had no name yet.
+        let mut members = before.shards.iter().flat_map(|shard| &shard.members);
+        let lacked_zones = members.any(|member| member.place.zone.is_empty());
         let was_at_risk = |loss: Loss<'_>, kind: DomainKind| {
-            DomainKind::ALL
-                .into_iter()
-                .any(|old| old <= kind && old_risks.contains_key(&(loss, old)))
+            [DomainKind::Process, kind].into_iter().any(|old| old_risks.contains_key(&(loss, old)))
+                || (kind == DomainKind::Zone
+                    && lacked_zones
+                    && old_risks.contains_key(&(loss, DomainKind::Host)))
         };
         let is_new = |loss: Loss<'_>, kind: DomainKind| match loss {
             Loss::Majority => {

@@ -33,7 +33,7 @@ use super::capacity::{self, DoesNotFit, PlannedMove};
 use super::form::NodeAddress;
 use super::placement;
 use super::recover::guard::{self, LOST_DIR_ADVICE};
-use super::status::{NodeReport, Report, SentinelOptions};
+use super::status::{NodeReport, SentinelOptions};
 use execute::{Executor, Scope};
 use plan::{Step, masters};
 use replace::Member;
@@ -71,9 +71,8 @@ pub(crate) struct RiskOptions {
 }
 
 impl RiskOptions {
-    fn check(&self, access: &Access, report: &Report, steps: &[Step]) -> anyhow::Result<()> {
-        RiskCheck { access, sentinels: &self.sentinels, accepted: &self.accept_risk }
-            .check(report, steps)
+    fn check(&self, access: &Access, steps: &[Step]) -> anyhow::Result<()> {
+        RiskCheck { access, sentinels: &self.sentinels, accepted: &self.accept_risk }.check(steps)
     }
 }
 
@@ -362,7 +361,7 @@ impl ChangeOptions {
         let is_harmless =
             |step: &Step| matches!(step, Step::TakeOver { .. } | Step::Restart { .. });
         if !plan.steps.iter().all(is_harmless) {
-            risks.check(access, &risks.sentinels.any_report(access)?, &plan.steps)?;
+            risks.check(access, &plan.steps)?;
         }
         let mut is_checked = match plan.check_memory(access) {
             Err(error) if error.is::<DoesNotFit>() => return Err(error),
@@ -391,7 +390,7 @@ impl ChangeOptions {
         for (index, step) in plan.steps.iter().enumerate() {
             // A sync can take hours, and only now do the sentinels know all about the new nodes.
             if after_syncs == Some(index) {
-                risks.check(&executor.access, &executor.report()?, &plan.steps[index..])?;
+                risks.check(&executor.access, &plan.steps[index..])?;
             }
             if matches!(step, Step::Move { .. }) && !std::mem::replace(&mut is_checked, true) {
                 executor.check_memory(plan)?;
@@ -480,6 +479,14 @@ pub fn add(access: &Access, options: &Add) -> anyhow::Result<()> {
         old_master = find_node(&lines, &old)?.master.clone();
         lines.retain(|line| line.id != old);
         first_steps.push(Step::Forget { node: old });
+    }
+    // The others may not have missed it yet.
+    let is_alone =
+        || access.connect(&node)?.text(&["CLUSTER", "NODES"]).map(|it| it.lines().count() == 1);
+    if let Some(line) = lines.iter_mut().find(|line| line.address == node && line.slots.is_empty())
+        && is_alone().is_ok_and(|is_alone| is_alone)
+    {
+        line.flags.push("fail".to_owned());
     }
     if !master {
         let master = replica_of.as_ref().or(old_master.as_ref());

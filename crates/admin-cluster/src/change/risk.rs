@@ -1,6 +1,9 @@
 //! Refuses a plan after which the deployment would survive less, unless the operator has accepted
 //! that by name.
 
+use std::thread;
+use std::time::{Duration, Instant};
+
 use anyhow::bail;
 use slotward_admin_client::access::Access;
 use slotward_resp::info::field;
@@ -11,6 +14,9 @@ use crate::CALL_TIMEOUT;
 use crate::apply::is_same_address;
 use crate::status::{NodeReport, Report, SentinelOptions, SentinelReport};
 
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
 /// Checks plans against the current status.
 pub(super) struct RiskCheck<'a> {
     pub(super) access: &'a Access,
@@ -20,12 +26,31 @@ pub(super) struct RiskCheck<'a> {
 }
 
 impl RiskCheck<'_> {
+    /// The status, once a sentinel that has just joined or failed is seen as such by all.
+    fn settled_report(&self) -> anyhow::Result<Report> {
+        let deadline = Instant::now() + SETTLE_TIMEOUT;
+        loop {
+            let report = self.sentinels.any_report(self.access)?;
+            let running = report.members().filter(|node| node.is_online());
+            let is_up = |address: &String| {
+                report.sentinels.iter().any(|one| !one.down && one.address == *address)
+            };
+            if !running.flat_map(|node| &node.unreached).any(is_up) || Instant::now() > deadline {
+                return Ok(report);
+            }
+            thread::sleep(POLL_INTERVAL);
+        }
+    }
+
     /// Without sentinels, nothing is known about failover and nothing is refused.
-    pub(super) fn check(&self, report: &Report, steps: &[Step]) -> anyhow::Result<()> {
+    pub(super) fn check(&self, steps: &[Step]) -> anyhow::Result<()> {
+        let report = self.settled_report()?;
         if report.sentinels.is_empty() {
             return Ok(());
         }
         let mut after = report.clone();
+        // A new sentinel may take the address of one that is down.
+        report.sentinels.iter().filter(|one| one.down).for_each(|one| after.connect(&one.address));
         for step in steps {
             self.predict(&mut after, step);
         }
@@ -59,6 +84,7 @@ impl RiskCheck<'_> {
             Step::Admit { sentinel } => {
                 let new = self.sentinel(report, sentinel);
                 report.sentinels.retain(|one| !is_same_address(&one.address, &new.address));
+                report.connect(&new.address);
                 report.sentinels.push(new);
             }
             Step::Retire { sentinel } => report.sentinels.retain(|one| !one.has_name(sentinel)),

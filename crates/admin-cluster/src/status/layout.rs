@@ -78,15 +78,18 @@ impl Report {
         let verdicts = layout.verdicts();
         let mut survived = Vec::new();
         let mut notes = Vec::new();
+        let mut reported = Vec::new();
         for kind in DomainKind::ALL {
-            let of_kind: Vec<&Verdict<'_>> =
-                verdicts.iter().filter(|it| it.domain.kind == kind).collect();
-            let fatal: Vec<&Verdict<'_>> =
-                of_kind.iter().copied().filter(|it| !it.losses.is_empty()).collect();
-            if fatal.is_empty() {
-                survived.extend(of_kind.first().map(|_| kind.name()));
-            } else if notes.is_empty() {
-                // Larger failures include these.
+            let mut fatal: Vec<Verdict<'_>> =
+                verdicts.iter().filter(|it| it.domain.kind == kind).cloned().collect();
+            if !fatal.is_empty() && fatal.iter().all(|it| it.losses.is_empty()) {
+                survived.push(kind.name());
+            }
+            // A larger failure also loses what the smaller ones within it do.
+            fatal.iter_mut().for_each(|it| it.losses.retain(|loss| !reported.contains(loss)));
+            fatal.retain(|it| !it.losses.is_empty());
+            reported.extend(fatal.iter().filter(|it| !it.has_all_nodes).flat_map(|it| &it.losses));
+            if !fatal.is_empty() {
                 notes.push(format!("would not survive the loss of {}", describe(&fatal)));
             }
         }
@@ -98,8 +101,8 @@ impl Report {
 }
 
 /// Lists failures, each with what it loses.
-pub(crate) fn describe(verdicts: &[&Verdict<'_>]) -> String {
-    let one = |verdict: &&Verdict<'_>| {
+pub(crate) fn describe(verdicts: &[Verdict<'_>]) -> String {
+    let one = |verdict: &Verdict<'_>| {
         let losses: Vec<String> = verdict.losses.iter().map(Loss::to_string).collect();
         format!("{} ({})", verdict.domain, abridge(&losses))
     };

@@ -107,6 +107,13 @@ impl Report {
         &mut self.shards[index]
     }
 
+    /// All nodes connect to the sentinel at this address.
+    pub(crate) fn connect(&mut self, sentinel: &str) {
+        for node in self.shards.iter_mut().flat_map(|shard| &mut shard.members) {
+            node.unreached.retain(|address| address != sentinel);
+        }
+    }
+
     /// The leader of embedded sentinels selects the voters among the nodes that are left.
     pub(crate) fn choose_embedded_voters(&mut self) {
         let nodes: Vec<&NodeReport> = self.members().collect();

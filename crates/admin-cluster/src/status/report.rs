@@ -15,6 +15,8 @@ pub struct Report {
     pub(crate) group: Option<String>,
     /// The address of the leader.
     pub leader: Option<String>,
+    /// The address of the sentinel whose view this is.
+    pub(crate) me: Option<String>,
     /// How the gRPC port is protected; empty before version 0.3.
     #[serde(default)]
     pub(crate) authentication: String,
@@ -279,7 +281,7 @@ impl Report {
 
     /// Sort key for reports of one cluster: the greatest has the newest topology. An empty
     /// sentinel's report ranks lowest, and at equal versions a partitioned sentinel's ranks below
-    /// the majority's.
+    /// the majority's, and a follower's below the leader's.
     pub(crate) fn recency(&self) -> impl Ord + use<> {
         let has_group = !self.sentinels.is_empty();
         (
@@ -288,6 +290,7 @@ impl Report {
             self.version,
             self.quorum_problem().is_none(),
             self.term,
+            self.me == self.leader,
         )
     }
 

@@ -84,10 +84,12 @@ impl Discovery {
                 Ok(()) => {
                     drop(invitations.sent.insert(address, (sentinels.clone(), Instant::now())))
                 }
-                Err(error) => {
+                // A server's own refusal says more than a member that is down.
+                Err(error) if result.is_ok() || error.kind() == io::ErrorKind::Other => {
                     let (host, port) = address;
-                    result = Err(io::Error::other(format!("{host}:{port}: {error}")));
+                    result = Err(io::Error::new(error.kind(), format!("{host}:{port}: {error}")));
                 }
+                Err(_) => {}
             }
         }
         result

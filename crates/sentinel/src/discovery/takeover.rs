@@ -12,6 +12,7 @@
 //! by Raft. If it does not register, the claim is released and monitoring resumes; a late
 //! registration is rejected.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::time::{Duration, Instant};
 
@@ -85,7 +86,8 @@ struct TakeoverState {
 impl Discovery {
     /// Keeps a group managed for as long as it is configured.
     pub(super) async fn manage(self, monitor: Monitor) {
-        let mut log = RateLimitedLog::new(Duration::from_secs(30));
+        // By kind, so that a refused connection does not hide a later refusal by the server.
+        let mut logs = BTreeMap::new();
         let mut state = TakeoverState {
             invitations: Invitations::default(),
             is_master_assumed: false,
@@ -114,6 +116,9 @@ impl Discovery {
             if let Err(error) = self.reconcile(&monitor, &view, ownership, &mut state).await {
                 let name = &monitor.name;
                 tracing::debug!("{name}: {error}");
+                let log = logs
+                    .entry(error.kind())
+                    .or_insert_with(|| RateLimitedLog::new(Duration::from_secs(30)));
                 log.info(|| format!("{name} is not fully adopted: {error}"));
             }
             tokio::time::sleep(if is_changing { FAST_CHECK_INTERVAL } else { CHECK_INTERVAL })

@@ -222,7 +222,7 @@ impl Group {
         if name.get().is_none() && raft.is_initialized().await.unwrap_or(true) {
             return Err(GroupError::NoRecord(config.dir));
         }
-        let status = watch_status(&raft, log.clone(), failure.clone());
+        let status = watch_status(&raft, log.clone(), network.clone(), failure.clone());
         let inner = Inner {
             me: config.me,
             addresses: config.addresses,
@@ -402,7 +402,12 @@ fn raft_config(config: &GroupConfig) -> Result<Config, String> {
     raft.validate().map_err(|error| error.to_string())
 }
 
-fn watch_status(raft: &Raft, log: LogStore, failure: Failure) -> watch::Receiver<Status> {
+fn watch_status(
+    raft: &Raft,
+    log: LogStore,
+    network: Network,
+    failure: Failure,
+) -> watch::Receiver<Status> {
     let (raft, mut metrics) = (raft.clone(), raft.metrics());
     let (tx, rx) = watch::channel(Status::default());
     slotward_tasks::spawn(async move {
@@ -432,6 +437,12 @@ fn watch_status(raft: &Raft, log: LogStore, failure: Failure) -> watch::Receiver
             };
             tx.send_if_modified(|old| {
                 let changed = *old != status;
+                // Otherwise the address at which a member last replied would outlive its move.
+                for (id, member) in &status.members {
+                    if old.members.get(id).is_some_and(|before| before.grpc != member.grpc) {
+                        network.record_address(*id, &member.grpc);
+                    }
+                }
                 *old = status;
                 changed
             });

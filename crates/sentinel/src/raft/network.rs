@@ -80,8 +80,8 @@ impl Network {
         Network { id, group, connector, channels, observed_addresses, rtts }
     }
 
-    /// Records the gRPC address at which a member just replied. It overrides the address in the
-    /// log, since addresses change on restart and updating the log requires connectivity.
+    /// Records the gRPC address at which a member just replied, or to which it has moved. It
+    /// overrides the address in the log, since addresses change on restart and updating the log requires connectivity.
     pub(crate) fn record_address(&self, id: RaftId, grpc: &str) {
         self.observed_addresses
             .lock()

@@ -16,7 +16,7 @@ use crate::status::{NodeReport, Report, SentinelReport};
 pub(super) const GROUP_FLAG: &str = "group";
 
 impl Executor<'_> {
-    pub(in crate::change) fn report(&self) -> anyhow::Result<Report> {
+    pub(super) fn report(&self) -> anyhow::Result<Report> {
         self.sentinels.managed_report(&self.access)
     }
 

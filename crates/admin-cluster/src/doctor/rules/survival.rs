@@ -72,7 +72,7 @@ fn hit(layout: &Layout, kind: DomainKind, verdicts: &[Verdict<'_>]) -> Option<Ru
     let lost: Vec<&ShardLayout> = layout.shards.iter().filter(is_lost).collect();
     let level =
         if lost.is_empty() || kind == DomainKind::Zone { Level::Warning } else { Level::Serious };
-    let failures = describe_failures(&verdicts.iter().collect::<Vec<_>>());
+    let failures = describe_failures(verdicts);
     let mut members = lost.iter().flat_map(|shard| &shard.members);
     let advice = match (members.find(|member| !member.unreached.is_empty()), kind) {
         (Some(member), _) => format!(

@@ -460,6 +460,7 @@ impl Agent {
             && let Some(stream) = self.streams.get_mut(id)
         {
             stream.on_ack(ack.seq);
+            stream.is_leader = ack.leader_topology.is_some();
         }
         // A new voter misses the nodes soon after it has joined, so this cannot wait for a tick.
         if matches!(event, NodeEvent::FromSentinel(..))

@@ -543,6 +543,7 @@ fn registration(
 ) -> Registration {
     let port = announced_port(settings);
     let tls_port = match settings.cluster_announce_tls_port {
+        0 if settings.port == 0 => port,
         0 => settings.tls_port,
         announced => announced,
     };
@@ -581,11 +582,18 @@ fn registration(
     }
 }
 
+/// The port in this node's address. That is its TLS port if it has no other.
 fn announced_port(settings: &Settings) -> u16 {
-    [settings.cluster_announce_port, settings.replica_announce_port, settings.announce_port]
-        .into_iter()
-        .find(|&port| port > 0)
-        .unwrap_or_else(|| settings.own_port())
+    let only_port = if settings.port == 0 { settings.cluster_announce_tls_port } else { 0 };
+    [
+        settings.cluster_announce_port,
+        only_port,
+        settings.replica_announce_port,
+        settings.announce_port,
+    ]
+    .into_iter()
+    .find(|&port| port > 0)
+    .unwrap_or_else(|| settings.own_port())
 }
 
 /// The host to announce. In order of preference: the configured host, the host known to the

@@ -35,7 +35,9 @@ pub(super) struct Identity {
 pub(super) enum Refusal {
     /// It has a stream to that sentinel, which a second one would evict.
     Alias,
-    /// The sentinel is not of this node's group.
+    /// The sentinel has yet to join a group.
+    Unjoined,
+    /// The sentinel is of another group.
     Foreign,
 }
 
@@ -178,7 +180,8 @@ impl Roster {
         let refusal = if self.attached().any(|(_, other)| other.id == identity.id) {
             Some(Refusal::Alias)
         } else {
-            self.is_foreign(&identity, has_shard).then_some(Refusal::Foreign)
+            let why = if identity.group.is_empty() { Refusal::Unjoined } else { Refusal::Foreign };
+            self.is_foreign(&identity, has_shard).then_some(why)
         };
         self.contacts.insert(address, Contact { identity, refusal });
         refusal
@@ -200,7 +203,9 @@ impl Roster {
         let answered = self.contacts.values().map(|it| it.identity.id).chain([identity.id]);
         let here = identity.members.intersection(&answered.collect()).count();
         let is_rebuilt = identity.generation > self.members.version / GENERATION_STEP;
-        here > identity.members.len() / 2 && (is_rebuilt || here > self.size() / 2)
+        let is_successor =
+            here > identity.members.len() / 2 && (is_rebuilt || here > self.size() / 2);
+        !is_successor
     }
 
     /// Nothing answers at this address any more.
@@ -336,7 +341,7 @@ mod tests {
         assert_eq!(admit(&mut roster, "a", 7, "", &[]), None);
         admit(&mut roster, "b", 2, "g", &[]);
         assert_eq!(report(&mut roster, "a", "x", 99, "a y z"), ["a".into()]);
-        assert_eq!(admit(&mut roster, "c", 8, "", &[]), Some(Refusal::Foreign));
+        assert_eq!(admit(&mut roster, "c", 8, "", &[]), Some(Refusal::Unjoined));
         assert_eq!(roster.addresses(), addresses("b c d a"));
     }
 }

@@ -60,7 +60,7 @@ const RTT_SAMPLES: usize = 8;
 const RECHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 const ANONYMOUS: &str = "the sentinel did not identify itself";
-const FOREIGN_HINT: &str = "is not in this node's group, and is ignored until it is";
+const FOREIGN_HINT: &str = "belongs to another group than this node, and is ignored";
 const CLOSED_HINT: &str = "it closed the connection. If this persists, check masterauth, cluster-secret, tls-cluster and \
                       its protected-mode; its log has the cause";
 
@@ -72,11 +72,19 @@ pub(super) struct Stream {
     unacked: VecDeque<(u64, Instant)>,
     /// Recent round-trip times. The minimum estimates network latency; the others include queueing.
     round_trips: VecDeque<Duration>,
+    /// Whether the last acknowledgement came from the leader.
+    pub(super) is_leader: bool,
 }
 
 impl Stream {
     pub(super) fn new(address: Arc<str>, outbox: mpsc::Sender<NodeMessage>) -> Stream {
-        Stream { address, outbox, unacked: VecDeque::new(), round_trips: VecDeque::new() }
+        Stream {
+            address,
+            outbox,
+            unacked: VecDeque::new(),
+            round_trips: VecDeque::new(),
+            is_leader: false,
+        }
     }
 
     /// Queues a message for the sentinel, or drops it if the queue is full.

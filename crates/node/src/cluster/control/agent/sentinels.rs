@@ -109,13 +109,14 @@ impl Agent {
         }
     }
 
-    /// Returns the sentinels: first those that answer, then those that are only connected.
+    /// Returns the sentinels: first those that answer, then those that are only connected. The
+    /// leader comes first, because its view decides a failover.
     pub(super) fn sentinels_connected_first(&self) -> Vec<Sentinel> {
         let usable = self.stream_tasks.iter().filter(|(address, _)| self.roster.is_usable(address));
         let mut all: Vec<Sentinel> = usable.map(|(_, (sentinel, _))| sentinel.clone()).collect();
         all.sort_by_key(|sentinel| {
             let stream = self.streams.values().find(|stream| stream.address == *sentinel.name());
-            (stream.is_none(), stream.is_some_and(Stream::is_silent))
+            (stream.is_none(), stream.map(|stream| (stream.is_silent(), !stream.is_leader)))
         });
         all
     }
