@@ -21,6 +21,7 @@ tests:
       # A cache that intentionally has no replicas.
       - {series: 'slotward_shard_replicas{instance="sentinel1",shard="cache"}', values: '0x1000'}
       - {series: 'slotward_shard_promotable_replicas{instance="sentinel1",shard="cache"}', values: '0x1000'}
+      - {series: 'slotward_survives_loss{instance="sentinel1",kind="process",name="cache:7000"}', values: '0x1000'}
       - {series: 'slotward_sentinel_has_leader{instance="sentinel1"}', values: '1x1000'}
       # A failover an hour ago that lost nothing.
       - {series: 'slotward_shard_epoch{instance="sentinel1",shard="1"}', values: '7x200 8x800'}
@@ -94,6 +95,18 @@ tests:
       - expr: 'count by (alertname, shard) (ALERTS{alertstate="firing"})'
         eval_time: 10m
         exp_samples: [{labels: '{alertname="SlotwardShardUnprotected",shard="1"}', value: 1}]
+
+  - name: a master and its replica are in one zone
+    interval: 15s
+    input_series:
+      - {series: 'slotward_shard_promotable_replicas{instance="sentinel1",shard="1"}', values: '1x60'}
+      - {series: 'slotward_survives_loss{instance="sentinel1",kind="zone",name="a"}', values: '1x4 0x56'}
+      - {series: 'slotward_survives_loss{instance="sentinel1",kind="zone",name="b"}', values: '1x60'}
+    promql_expr_test:
+      - {expr: 'ALERTS{alertstate="firing"}', eval_time: 10m, exp_samples: []}
+      - expr: 'count by (alertname, name) (ALERTS{alertstate="firing"})'
+        eval_time: 14m
+        exp_samples: [{labels: '{alertname="SlotwardWouldNotSurvive",name="a"}', value: 1}]
 
   - name: two of three sentinels are down
     interval: 15s
