@@ -180,18 +180,15 @@ class Site:
         master, *replicas = nodes = self._start_nodes(1 + self.layout.replicas)
         seeds = self.addresses()
         self.nodes = self.nodes + nodes
-        steps = [("--master", master.address, *self._eviction_option()),
-                 *((replica.address, "--replica-of", master.address) for replica in replicas)]
-        if client.ask(master.port, "CONFIG", "GET", "min-replicas-to-write")[1] != b"0":
-            # The master could not write before its replicas are there, so it gets its slots last.
-            client.ask(self.nodes[0].port, "CLUSTER", "MEET", harness.HOST, master.port)
-            wait(lambda: master.address in self.nodes[0].text("CLUSTER", "NODES"), "the master to join")
-            steps.reverse()
-        for step in steps:
-            run_tool("cluster", "add", *step, "--cluster", seeds)
+        # The master gets its slots last, in a way that older versions know too.
+        client.ask(self.nodes[0].port, "CLUSTER", "MEET", harness.HOST, master.port)
+        wait(lambda: master.address in self.nodes[0].text("CLUSTER", "NODES"), "the master to join")
+        for replica in replicas:
+            run_tool("cluster", "add", replica.address, "--replica-of", master.address, "--cluster", seeds)
+        run_tool("cluster", "add", "--master", master.address, *self._eviction_option(), "--cluster", seeds)
 
     def remove_shard(self, shard):
-        for node in [*shard.replicas, shard.master]:
+        for node in [shard.master, *shard.replicas]:
             self.cluster_tool("remove", node.address, *self._eviction_option())
             self.nodes = [other for other in self.nodes if other is not node]
             node.stop()

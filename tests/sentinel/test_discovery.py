@@ -318,6 +318,11 @@ def test_a_wiped_master_rejoins_and_saves_the_keys_it_got_meanwhile(found, start
         master.stop()
         master.start()
     three.start()
+    if files:
+        # With files of its own it could be an unrelated server, so the operator decides.
+        eventually(lambda: any("send it REPLICAOF" in sentinel.log for sentinel in three.sentinels), "the advice")
+        assert master.call("GET", "stray") == "write"
+        master.call("REPLICAOF", HOST, replica.port)
     eventually(lambda: master.call("GET", "precious") == "data", "the old master as a replica")
     assert [node.call("ROLE")[0] for node in nodes] == ["slave", "master"]
     (saved,) = master.folder.glob("rollback/*.rdb")

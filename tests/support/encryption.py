@@ -10,7 +10,8 @@ PLAINTEXT = "plaintext"
 VARIABLE = "SLOTWARD_ENCRYPTION_KEY_FILE"
 # The files that the manual lists as not encrypted. A new kind of file must be encrypted, or be added here.
 READABLE = ("output.log", "*.manifest", "slotward-node-*", "slotward-sentinels-*", "slotward-*backup-*",
-            "slotward-members-*", "retired", "sentinel.id", "features", "formation", "reached*", "revocations", "*probe*")
+            "slotward-members-*", "retired", "sentinel.id", "features", "formation", "reached*", "revocations",
+            "*probe*")
 
 
 def new_key():

@@ -25,8 +25,9 @@ def tls_group(folder, password, **sizes):
 class Relay(contextlib.AbstractContextManager):
     """Forwards its port to `target`, and keeps the bytes of each direction of each connection."""
 
-    def __init__(self, target, blocks_tls=False):
+    def __init__(self, target, blocks_tls=False, host=HOST):
         self.target = target
+        self.host = host
         self.blocks_tls = blocks_tls
         self.streams = []
         self.listener = socket.create_server((HOST, harness.free_port()))
@@ -44,7 +45,7 @@ class Relay(contextlib.AbstractContextManager):
                 threading.Thread(target=self.serve, args=(near,), daemon=True).start()
 
     def serve(self, near):
-        with contextlib.suppress(OSError), near, socket.create_connection((HOST, self.target)) as far:
+        with contextlib.suppress(OSError), near, socket.create_connection((self.host, self.target)) as far:
             if self.blocks_tls and near.recv(1, socket.MSG_PEEK) == b"\x16":
                 return
             threading.Thread(target=self.copy, args=(far, near), daemon=True).start()

@@ -30,10 +30,11 @@ def test_a_cluster_grows_is_balanced_and_shrinks(replicated_cluster):
     writers = Writers(cluster)
     eventually(lambda: all(len(mine) > 500 for mine in writers.acknowledged), "some keys")
     master, replica = (cluster.add_node("--cluster-enabled", "yes").start() for _ in range(2))
-    plan = change(cluster, "add", "--master", "--dry-run", master.address)
+    alone = ["--master", master.address, "--accept-risk", master.address]
+    plan = change(cluster, "add", *alone, "--dry-run")
     assert [step["step"] for step in plan["steps"]] == ["meet", "move", "move", "move"]
     assert counts(cluster) == before
-    change(cluster, "add", "--master", master.address)
+    change(cluster, "add", *alone)
     assert set(counts(cluster).values()) == {4096}
     # The loneliest master is the new one.
     assert change(cluster, "add", replica.address)["steps"][-1]["master"] == master.address

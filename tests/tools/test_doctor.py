@@ -114,7 +114,7 @@ def test_the_doctor_finds_what_is_wrong_and_nothing_else(spread, folder):
         "memory-full": [address(third)],
         "memory-promised": [address(first)],
         "certificate": sorted([address(second), address(second).replace(f":{second.port}", f":{tls_port}")]),
-        "one-host": [address(second)],
+        "survival": [address(second)],
         "not-saved": [address(third)],
         "no-fsync": [address(first)],
         "policy-without-limit": [f"{HOSTS[1]}:{replicas[second.port].port}"],

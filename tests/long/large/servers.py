@@ -127,7 +127,7 @@ class Slotward(Servers):
 
     def remove_replica(self, replica):
         self.drop(replica)
-        self.tool("cluster", "remove", replica.address)
+        self.tool("cluster", "remove", replica.address, "--accept-risk", self.members[0].address)
 
     def rolling_restart(self, before_restart):
         """The tool's command asks this process, whose children the nodes are."""
