@@ -97,6 +97,28 @@ fn check_now(access: &Access, moves: &[PlannedMove], allow_eviction: bool) -> an
     Ok(())
 }
 
+/// Fails if the node at `new` could not take over the keys of `master`. It may have some already.
+pub(super) fn check_successor(
+    access: &Access,
+    master: &str,
+    new: &str,
+    allow_eviction: bool,
+) -> anyhow::Result<()> {
+    let target = memory_of(access, new)?;
+    if !target.is_limited() || (allow_eviction && target.evicts()) {
+        return Ok(());
+    }
+    let source = memory_of(access, master)?;
+    // A cache is always at its limit, and is no worse off with the same one.
+    if source.is_limited() && source.limit() <= target.limit() {
+        return Ok(());
+    }
+    target.check(source.data_bytes().saturating_sub(target.data_bytes())).map_err(|error| {
+        let advice = if error.evicts { ", or accept evictions with --allow-eviction" } else { "" };
+        anyhow::anyhow!("{error}, so it cannot take over from {master}. Raise it{advice}")
+    })
+}
+
 /// A node's keys do not fit into a new `maxmemory`.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}. Check the unit and raise the limit{EVICTION_ADVICE}")]

@@ -83,6 +83,11 @@ impl NodeMemory {
         Err(NoRoom { address: self.address.clone(), needed, limit, evicts: self.evicts() })
     }
 
+    /// The node's `maxmemory`.
+    pub fn limit(&self) -> u64 {
+        self.number("maxmemory")
+    }
+
     /// The size of the node's keys, with their indexes and offloaded values.
     pub fn data_bytes(&self) -> u64 {
         let other = ["used_memory_startup", "mem_replication_backlog"].map(|it| self.number(it));

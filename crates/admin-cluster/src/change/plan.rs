@@ -195,13 +195,18 @@ pub(super) fn remove(
     let others: Vec<NodeLine> = lines.iter().filter(|line| line.id != node.id).cloned().collect();
     let (down, replicas): (Vec<NodeLine>, Vec<NodeLine>) =
         node.replicas(lines).cloned().partition(NodeLine::is_down);
-    steps.extend(down.into_iter().map(|replica| Step::Forget { node: replica.address }));
+    // A node that has lost its directory shares its address with its former self.
+    let forget = |node: &NodeLine| {
+        let is_shared = lines.iter().any(|line| line.id != node.id && line.address == node.address);
+        Step::Forget { node: if is_shared { &node.id } else { &node.address }.clone() }
+    };
+    steps.extend(down.iter().map(forget));
     let masters = placement::masters_for(&replicas, &others, zone)?;
     steps.extend(replicas.into_iter().zip(masters).map(|(replica, master)| Step::Follow {
         node: replica.address,
         master: master.address.clone(),
     }));
-    steps.push(Step::Forget { node: node.address.clone() });
+    steps.push(forget(node));
     Ok(steps)
 }
 

@@ -11,6 +11,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail, ensure};
 use clap::Args;
 use slotward_admin_client::access::Access;
+use slotward_admin_client::client::Client;
+use slotward_admin_client::output::note;
 use slotward_admin_client::stop;
 use slotward_resp::info::field;
 use slotward_types::host_port;
@@ -18,6 +20,7 @@ use slotward_types::host_port;
 use super::plan::Step;
 use super::{ChangeOptions, Plan, RiskOptions};
 use crate::apply::is_same_address;
+use crate::capacity;
 use crate::form::NodeAddress;
 use crate::status::{NodeReport, Report, SentinelReport, ShardReport};
 
@@ -36,6 +39,9 @@ pub struct Replace {
     old: String,
     /// Its running, empty replacement: HOST:PORT, or a HOST with the same ports; may equal OLD
     new: String,
+    /// Go ahead although the new node would evict keys to stay within its maxmemory
+    #[arg(long)]
+    allow_eviction: bool,
 }
 
 /// A node or a separate sentinel.
@@ -102,15 +108,19 @@ impl<'r> Member<'r> {
 /// Replaces a node, a sentinel or all members of a machine.
 pub fn replace(access: &Access, options: &Replace) -> anyhow::Result<()> {
     stop::listen()?;
-    let Replace { common, risks, old, new } = options;
+    let Replace { common, risks, old, new, allow_eviction } = options;
     let deadline = Instant::now() + Duration::from_secs(common.stall_timeout_s);
     let steps = loop {
         stop::check()?;
         let report = risks.sentinels.managed_report(access)?;
-        let planner = Planner { access, risks, report: &report };
+        let planner = Planner { access, risks, report: &report, allow_eviction: *allow_eviction };
         let pairs = planner.pairs(old, new)?;
         // The machine may have died a moment ago.
         match planner.obstacle(&pairs) {
+            None if pairs.is_empty() => {
+                note(&format!("{old} is no member, and {new} is one already."));
+                break Vec::new();
+            }
             None => break planner.steps(&pairs)?,
             Some(why) if Instant::now() >= deadline => {
                 bail!("{why}. `slotward cluster recover` shows a plan")
@@ -125,6 +135,7 @@ struct Planner<'a> {
     access: &'a Access,
     risks: &'a RiskOptions,
     report: &'a Report,
+    allow_eviction: bool,
 }
 
 /// A member, and the address of its replacement.
@@ -152,9 +163,21 @@ impl<'a> Planner<'a> {
                 (address.host == host).then_some((member, address.port))
             })
         };
+        // A node that runs and has not joined shows which machine is the new one.
+        let has_spare = |host: &str| {
+            let mut spares = report.unassigned.iter().filter(|node| node.is_online() && !node.met);
+            spares.any(|node| host_port::host(&node.address) == host_port::unbracket(host))
+        };
+        let has_node = |host| on_host(host).any(|(member, _)| matches!(member, Member::Node(_)));
         ensure!(
-            on_host(old).chain(on_host(new)).next().is_some(),
+            on_host(old).next().is_some() || (on_host(new).next().is_some() && !has_spare(new)),
             "no member announces the host {old}: give it as `slotward cluster status` shows it"
+        );
+        let has_voter =
+            on_host(old).any(|(member, _)| matches!(member, Member::Sentinel(one) if one.voter));
+        ensure!(
+            !(has_voter && has_spare(old) && !has_node(old) && has_node(new)),
+            "{old} looks like the new machine, and {new} like the old one. Swap them, or give HOST:PORT"
         );
         let on_new =
             |port| NodeAddress { host: host_port::unbracket(new).to_owned(), port }.address();
@@ -190,10 +213,12 @@ impl<'a> Planner<'a> {
         steps.sort_by_key(|step| match step {
             Step::Retire { .. } if is_full => 0,
             Step::Admit { .. } => 1,
-            Step::Meet { .. } | Step::Attend { .. } | Step::Follow { .. } => 2,
-            Step::Sync { .. } => 3,
-            Step::Retire { .. } => 5,
-            _ => 4,
+            // An embedded sentinel keeps its vote until its node has left.
+            Step::Retire { .. } if self.report.has_embedded_sentinels() => 6,
+            Step::Retire { .. } => 2,
+            Step::Meet { .. } | Step::Attend { .. } | Step::Follow { .. } => 3,
+            Step::Sync { .. } => 4,
+            _ => 5,
         });
         Ok(steps)
     }
@@ -209,6 +234,32 @@ impl<'a> Planner<'a> {
         let retire = (!is_same_address(&old.address, new))
             .then(|| Step::Retire { sentinel: old.address.clone() });
         Ok([admit].into_iter().chain(retire).collect())
+    }
+
+    /// Fails if the node has data or a cluster of its own.
+    fn check_newcomer(
+        &self,
+        client: &mut Client,
+        new: &str,
+        info: &str,
+        is_known: bool,
+    ) -> anyhow::Result<()> {
+        let is_replica = field(info, "role") == Some("slave");
+        let may_have_keys = if field(info, "cluster_enabled") == Some("1") {
+            let lines = client.text(&["CLUSTER", "NODES"])?;
+            let is_ours = self.report.members().any(|node| lines.contains(&node.id));
+            ensure!(is_ours || lines.lines().count() <= 1, "{new} belongs to another cluster");
+            is_replica && is_known
+        } else {
+            // It may have synced by itself, and has no role between its invitation and its registration.
+            let group = client.text(&["SLOTWARD", "GROUP"]).unwrap_or_default();
+            is_replica || self.report.group.as_ref().is_some_and(|name| group.starts_with(name))
+        };
+        ensure!(
+            may_have_keys || !info.contains(":keys="),
+            "{new} has keys: start it with an empty directory"
+        );
+        Ok(())
     }
 
     fn replace_node(&self, old: &NodeReport, new: &str) -> anyhow::Result<Vec<Step>> {
@@ -238,8 +289,7 @@ impl<'a> Planner<'a> {
                 known.role.is_empty() || (is_cluster && known.role == "replica")
             });
             ensure!(is_free, "{new} serves another shard or group");
-            let is_empty = !info.contains(":keys=") || field(&info, "role") == Some("slave");
-            ensure!(is_empty, "{new} has keys: start it with an empty directory");
+            self.check_newcomer(&mut client, new, &info, known.is_some())?;
         }
         let node = new.to_owned();
         let mut steps = Vec::new();
@@ -252,6 +302,7 @@ impl<'a> Planner<'a> {
         }
         if let Some(shard) = shard {
             let master = shard.members[0].endpoint(self.access.uses_tls());
+            capacity::check_successor(self.access, &master, new, self.allow_eviction)?;
             if group.is_none() && !is_in_place {
                 steps.push(Step::Follow { node: node.clone(), master: master.clone() });
             }
@@ -272,6 +323,7 @@ impl<'a> Planner<'a> {
 /// The step that makes the sentinel at this address a voter. `group` is the one that it belongs to.
 pub(super) fn admit(report: &Report, address: &str, group: Option<&str>) -> anyhow::Result<Step> {
     ensure!(!report.has_embedded_sentinels(), "this cluster's sentinels run in its nodes");
+    ensure!(report.id.is_some(), "the sentinels are too old for this: upgrade them first");
     ensure!(
         group.is_none() || group == report.group.as_deref(),
         "{address} belongs to another group of sentinels. Start it with an empty directory and, if its \

@@ -48,6 +48,7 @@ impl RiskCheck<'_> {
         if report.sentinels.is_empty() {
             return Ok(());
         }
+        refuse_loss_of_copy(&report, steps)?;
         let mut after = report.clone();
         // A new sentinel may take the address of one that is down.
         report.sentinels.iter().filter(|one| one.down).for_each(|one| after.connect(&one.address));
@@ -57,7 +58,18 @@ impl RiskCheck<'_> {
         if report.has_embedded_sentinels() {
             after.choose_embedded_voters();
         }
-        refuse_new_risks(&report.layout(), &after.layout(), self.accepted)
+        let mut before = report.layout();
+        // A replacement may have joined by itself, which is not the state to compare with.
+        let is_voter =
+            |name: &str| report.sentinels.iter().any(|one| one.voter && one.has_name(name));
+        if steps.iter().any(|step| matches!(step, Step::Retire { sentinel } if is_voter(sentinel)))
+        {
+            let is_admitted = |address: &str| {
+                steps.iter().any(|step| matches!(step, Step::Admit { sentinel } if is_same_address(sentinel, address)))
+            };
+            before.voters.retain(|voter| !is_admitted(&voter.place.address));
+        }
+        refuse_new_risks(&before, &after.layout(), self.accepted)
     }
 
     /// A step whose node cannot be found has no effect. Executing it reports the cause.
@@ -124,6 +136,33 @@ impl RiskCheck<'_> {
         let new = SentinelReport { address: address.to_owned(), zone, ..SentinelReport::default() };
         SentinelReport { voter: true, down: false, ..known.cloned().unwrap_or(new) }
     }
+}
+
+/// A shard without a master survives nothing as it is, but its running nodes may have the last copy
+/// of its keys. No option accepts that: `recover` says what each step loses.
+fn refuse_loss_of_copy(report: &Report, steps: &[Step]) -> anyhow::Result<()> {
+    let masterless =
+        report.shards.iter().filter(|shard| shard.state != "ok" || !shard.members[0].is_online());
+    for shard in masterless.filter(|shard| !shard.slots.is_empty() || shard.is_group()) {
+        for step in steps {
+            let (Step::Forget { node } | Step::Follow { node, .. } | Step::Stop { node }) = step
+            else {
+                continue;
+            };
+            let node =
+                report.node(node).filter(|node| node.is_online() && node.history_epoch != Some(0));
+            if let Some(node) = node.filter(|node| shard.members.iter().any(|it| it.id == node.id))
+            {
+                bail!(
+                    "{} has no working master, and {} may have the last copy of its keys. \
+                     `slotward cluster recover` shows a plan",
+                    shard.name,
+                    node.address
+                );
+            }
+        }
+    }
+    Ok(())
 }
 
 fn refuse_new_risks(before: &Layout, after: &Layout, accepted: &[String]) -> anyhow::Result<()> {

@@ -207,7 +207,9 @@ fn query_node(access: &Access, node: &Node, is_cluster: bool) -> Result<Diagnost
         reply.is_watched = pairs(&counts[0]).iter().any(|(_, count)| count.as_integer() > Some(0));
     }
     if is_master {
-        reply.large_keys = large_keys(&mut client, &mut reply.permission_errors)?;
+        // A node without a lease closes the connection instead of showing keys.
+        reply.large_keys =
+            large_keys(&mut client, &mut reply.permission_errors).unwrap_or_default();
     }
     Ok(reply)
 }

@@ -7,7 +7,7 @@ use serde::Serialize;
 use slotward_topology::to_ranges;
 use slotward_types::Slot;
 
-use super::survey::{Node, Probe, Ranges, Shard, Status, Survey, Unreachable};
+use super::survey::{Node, Probe, Ranges, Shard, Status, StoredTopology, Survey, Unreachable};
 
 /// Probe results by address.
 pub(super) type Probes = BTreeMap<String, Probe>;
@@ -133,7 +133,7 @@ pub(super) fn plan(survey: &Survey) -> Plan {
     let is_newer = survey.is_newer(newest);
     let is_blank = survey.status.as_ref().is_some_and(|status| status.shards.is_empty());
     if !survey.has_quorum() || survey.is_ahead() || (is_newer && is_blank) {
-        let loses = rebuild_risk(&survey.unreachable);
+        let loses = rebuild_risk(&survey.unreachable, &later_masters(survey, newest));
         let action = Action::Rebuild { node: node.clone(), version: newest.version };
         plan.steps.push(Step { action, loses });
         plan.unreachable.clone_from(&survey.unreachable);
@@ -173,8 +173,25 @@ fn unfenced_master(survey: &Survey, status: &Status, action: &Action) -> Option<
     (!is_fenced).then(|| master.address.clone())
 }
 
-/// What a rebuild may lose, if these nodes could not be asked for their topology.
-fn rebuild_risk(unreachable: &[Unreachable]) -> String {
+/// The serving masters that the sentinels have adopted since they lost this topology.
+fn later_masters<'a>(survey: &'a Survey, topology: &StoredTopology) -> Vec<&'a str> {
+    let serving =
+        survey.status.iter().flat_map(|status| &status.shards).filter(|shard| shard.serves());
+    let masters = serving.filter_map(|shard| shard.members.first());
+    let later = masters.filter(|master| topology.nodes.iter().all(|node| node.id != master.id));
+    later.map(|master| master.address.as_str()).collect()
+}
+
+/// What a rebuild may lose, if some nodes could not be asked for their topology, or are not in it.
+fn rebuild_risk(unreachable: &[Unreachable], later_masters: &[&str]) -> String {
+    if !later_masters.is_empty() {
+        let others =
+            if unreachable.is_empty() { String::new() } else { rebuild_risk(unreachable, &[]) };
+        let names = later_masters.join(", ");
+        let later =
+            format!("The keys that {names} has accepted since go to a rollback file. {others}");
+        return later.trim_end().to_owned();
+    }
     if unreachable.is_empty() {
         return "Every node has replied, and none has a newer topology. No keys are lost."
             .to_owned();

@@ -86,8 +86,7 @@ impl Report {
                 survived.push(kind.name());
             }
             // A larger failure also loses what the smaller ones within it do.
-            fatal.iter_mut().for_each(|it| it.losses.retain(|loss| !reported.contains(loss)));
-            fatal.retain(|it| !it.losses.is_empty());
+            fatal.retain(|it| it.losses.iter().any(|loss| !reported.contains(loss)));
             reported.extend(fatal.iter().filter(|it| !it.has_all_nodes).flat_map(|it| &it.losses));
             if !fatal.is_empty() {
                 notes.push(format!("would not survive the loss of {}", describe(&fatal)));

@@ -17,6 +17,8 @@ pub struct Report {
     pub leader: Option<String>,
     /// The address of the sentinel whose view this is.
     pub(crate) me: Option<String>,
+    /// The ID of that sentinel; absent before version 0.6.
+    pub(crate) id: Option<String>,
     /// How the gRPC port is protected; empty before version 0.3.
     #[serde(default)]
     pub(crate) authentication: String,
