@@ -42,8 +42,8 @@ pub use load::{LoadError, ReadFiles, Sources, is_yaml, load};
 pub use memory_plan::MemoryPlan;
 pub use options::{ChunkBytes, Percentiles, Probability, ShutdownOptions, SlotStats, Tolerance};
 pub use rewrite::{
-    included_masters_changed, included_users, rewrite, rewrite_all, rewrite_only, strip_for_redis,
-    was_rewritten_with_secrets,
+    declared_users, included_masters_changed, included_users, rewrite, rewrite_all, rewrite_only,
+    strip_for_redis, was_rewritten_with_secrets,
 };
 pub use role::Role;
 pub use row::{Effect, Kind, Mutability, Setting};

@@ -79,6 +79,14 @@ pub fn included_users(text: &str, config: &Config) -> Lines {
     users
 }
 
+/// Returns all `user` directives that a start with this text would read, in sorted order.
+pub fn declared_users(text: &str, config: &Config) -> Vec<Vec<String>> {
+    let mut users = reparse(text, config, false).settings().user.0.clone();
+    users.extend(config.external_directive("user").cloned());
+    users.sort();
+    users
+}
+
 /// Returns the masters from included files that were removed or whose quorum changed, which this
 /// file cannot express. A master's current address is persisted elsewhere.
 pub fn included_masters_changed(text: &str, config: &Config) -> Vec<String> {

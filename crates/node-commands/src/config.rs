@@ -290,6 +290,13 @@ fn write_file(
         read => text_of(&read?),
     };
     let mut config = node.config.current.lock().clone();
+    if saved == Saved::Users
+        && slotward_config::declared_users(&text, &config) != *node.config.user_lines.lock()
+    {
+        return Err(io::Error::other(
+            "its user lines have edits that wait for a restart, so it is left as it is",
+        ));
+    }
     let included = slotward_config::included_users(&text, &config);
     let (users, skipped_users) =
         acl::lines(&node.acl, node.commands.registry(), config.settings(), &included);
@@ -300,10 +307,12 @@ fn write_file(
     } else {
         slotward_system::replace
     };
-    replace(path, &bytes_of(&render(&text, &config)))?;
+    let text = render(&text, &config);
+    replace(path, &bytes_of(&text))?;
     if saved == Saved::Settings {
         return Ok(Vec::new());
     }
+    *node.config.user_lines.lock() = slotward_config::declared_users(&text, &config);
     let included = included.bytes().map(|line| line.iter().map(|word| text_of(word)).collect());
     config.set_users(included.chain(users).collect());
     // An `aclfile` was not written, and may have edits that the node has yet to load.

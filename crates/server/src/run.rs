@@ -3,6 +3,7 @@
 use std::net::TcpListener;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::Context;
@@ -84,6 +85,10 @@ pub fn run(
         AfterLoad::Serve(listeners) => listeners,
         AfterLoad::Exit => return Ok(()),
     };
+    node.persistence
+        .loading
+        .started_with_keys
+        .store(node.keyspace.total_keys() > 0, Ordering::Relaxed);
     node.features.iter().try_for_each(|feature| feature.start(&node))?;
     replication::start(&node);
     control::start(&node)?;

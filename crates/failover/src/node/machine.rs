@@ -956,7 +956,8 @@ impl NodeMachine {
             && self.run_state == RunState::Running
     }
 
-    fn majority(&self) -> usize {
+    /// The number of sentinels that make a majority of the voters.
+    pub fn majority(&self) -> usize {
         self.voter_count.majority()
     }
 

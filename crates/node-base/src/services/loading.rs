@@ -19,6 +19,8 @@ const LOGGED_SKIPS_MAX: u64 = 10;
 pub struct Loading {
     active: AtomicBool,
     is_data_dropped: AtomicBool,
+    /// Whether the files had keys at startup.
+    pub started_with_keys: AtomicBool,
     current: ArcSwap<CurrentLoad>,
 }
 

@@ -175,7 +175,7 @@ impl Conn {
             WriteAcks::InSync => true,
         };
         // A replica may expose writes that its master has not acknowledged yet.
-        self.awaits_in_sync = enabled && role.is_managed() && role.is_master();
+        self.awaits_in_sync = enabled && role.is_in_shard() && role.is_master();
     }
 
     /// Records that a reply depends on the log up to `end`; `None` means all of it.

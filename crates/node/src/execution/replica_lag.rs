@@ -37,7 +37,7 @@ pub(super) fn may_wait(node: &Node, offset: ReplOffset) -> bool {
 #[inline]
 fn exceeds_lag_max(node: &Node, offset: ReplOffset) -> bool {
     let successors = &node.in_sync.successors;
-    node.role.load().is_managed()
+    node.role.load().is_in_shard()
         && successors.is_behind(offset)
         && node.live.load().lag_max().is_some_and(|lag_max| successors.lag() > lag_max)
 }

@@ -8,6 +8,7 @@ use parking_lot::Mutex;
 use slotward_config::SentinelAddress;
 use slotward_net::LocalHost;
 use slotward_proto::control::{Directory as Report, HostAddress};
+use slotward_proto::raft::Introduction;
 
 /// A sentinel's report is ignored after this long.
 const REPORT_TTL: Duration = Duration::from_secs(3);
@@ -29,6 +30,7 @@ struct State {
     has_new_members: bool,
     group: String,
     sentinels: Vec<SentinelAddress>,
+    introduction: Introduction,
 }
 
 impl State {
@@ -97,8 +99,20 @@ impl Directory {
         std::mem::take(&mut self.0.lock().has_new_members)
     }
 
-    pub(crate) fn set_sentinels(&self, group: &str, addresses: Vec<SentinelAddress>) {
+    /// What to tell the sentinel at this gRPC address, if that is a member's.
+    pub(crate) fn introduction_for(&self, address: &str) -> Option<Introduction> {
+        let introduction = &self.0.lock().introduction;
+        introduction.members.iter().any(|member| member == address).then(|| introduction.clone())
+    }
+
+    pub(crate) fn set_sentinels(
+        &self,
+        group: &str,
+        addresses: Vec<SentinelAddress>,
+        introduction: Introduction,
+    ) {
         let mut state = self.0.lock();
+        state.introduction = introduction;
         group.clone_into(&mut state.group);
         state.sentinels = addresses;
     }

@@ -31,6 +31,11 @@ impl RoleWord {
         self.0 & MANAGED_BIT != 0
     }
 
+    /// Whether the sentinels have put the node into a shard. Any other has no replicas to wait for.
+    pub const fn is_in_shard(self) -> bool {
+        self.is_managed() && self.epoch().0 != 0
+    }
+
     /// The shard's epoch in which the node has this role.
     pub const fn epoch(self) -> Epoch {
         Epoch(self.0 & EPOCH_MASK)

@@ -219,6 +219,8 @@ pub struct Configuration {
     pub current: Mutex<Config>,
     /// The file that the settings came from; empty if there was none.
     pub file: String,
+    /// The sorted `user` directives, as last read or written.
+    pub user_lines: Mutex<Vec<Vec<String>>>,
     /// The applied version of the cluster-wide settings; 0 if there are none.
     pub shared_version: AtomicU64,
     /// The secrets that this node has had.
@@ -227,8 +229,11 @@ pub struct Configuration {
 
 impl Configuration {
     pub(super) fn new(config: Config, file: String) -> Configuration {
+        let mut user_lines = config.settings().user.0.clone();
+        user_lines.sort();
         Configuration {
             secret_record: SecretRecord::new(&config),
+            user_lines: Mutex::new(user_lines),
             current: Mutex::new(config),
             file,
             shared_version: AtomicU64::new(0),

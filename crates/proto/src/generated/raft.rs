@@ -56,6 +56,24 @@ pub struct HelloRequest {
     /// The sender's own address, if it announces a host name.
     #[prost(message, optional, tag = "2")]
     pub address: ::core::option::Option<super::super::control::v1::HostAddress>,
+    /// From a node that knows a member at the receiver's address.
+    #[prost(message, optional, tag = "3")]
+    pub introduction: ::core::option::Option<Introduction>,
+    /// Whether the sender belongs to a group.
+    #[prost(bool, tag = "4")]
+    pub initialized: bool,
+}
+/// The group as a node has stored it. Addresses are those of the gRPC ports.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Introduction {
+    /// The name of the node's master; empty in a cluster.
+    #[prost(string, tag = "1")]
+    pub master: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "2")]
+    pub members: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The node's own setting.
+    #[prost(string, repeated, tag = "3")]
+    pub seeds: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct HelloReply {

@@ -1,5 +1,5 @@
-//! Removes members that have stopped for good: nodes outside the cluster, replaced replicas of a
-//! plain group, and retired sentinels.
+//! Removes members that have stopped for good: nodes outside the cluster, replaced replicas, and
+//! retired sentinels.
 
 use std::time::Duration;
 
@@ -38,7 +38,7 @@ fn stale_nodes(view: &SentinelView) -> Vec<(NodeId, NodeId)> {
     let is_stale = |node: &&Node| {
         let status = view.nodes.get(&node.id);
         let is_outside = !node.met && view.topology.shard_of(node.id).is_none();
-        let has_left = if node.is_cluster() { is_outside } else { is_replaced(view, node) };
+        let has_left = (node.is_cluster() && is_outside) || is_replaced(view, node);
         has_left
             && status
                 .is_some_and(|seen| !seen.connected && seen.since_heartbeat.0 >= GRACE_PERIOD_MS)

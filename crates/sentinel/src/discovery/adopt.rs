@@ -126,13 +126,17 @@ impl Discovery {
     }
 }
 
+pub(super) fn is_ip_address(monitor: &Monitor) -> bool {
+    host_port::unbracket(&monitor.host).parse::<IpAddr>().is_ok()
+}
+
 /// Whether the configured address may be that of a member without its directory. A name moves on to
 /// a member's replacement. An IP address may have gone to an unrelated server, so it counts only
 /// while a member is missing.
 pub(super) fn may_lead_to_member(monitor: &Monitor, view: &SentinelView, shard: &Shard) -> bool {
-    let is_name = host_port::unbracket(&monitor.host).parse::<IpAddr>().is_err();
     let is_missing = |node: &NodeId| view.fitness(*node) == Fitness::Down;
-    shard.phase == Phase::Served && (is_name || shard.members.iter().any(is_missing))
+    shard.phase == Phase::Served
+        && (!is_ip_address(monitor) || shard.members.iter().any(is_missing))
 }
 
 /// Whether nodes are registered at this address, and none of them is connected.

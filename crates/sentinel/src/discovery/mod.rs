@@ -93,13 +93,27 @@ impl Discovery {
         }
     }
 
-    fn address(&self, monitor: &Monitor, rendezvous: Rendezvous) -> Option<Address> {
+    async fn address(&self, monitor: &Monitor, rendezvous: Rendezvous) -> Option<Address> {
         let configured = Address::new(&monitor.host, monitor.port);
+        let topology = self.control.view().await?.topology;
+        let shard = topology.plain_group(&monitor.name);
+        let address_of = |id| {
+            let node = topology.nodes.get(id)?;
+            Some(Address::new(&node.host, node.port_for(monitor.tls.is_some())))
+        };
+        // Unlike a name, an IP address does not move on to a replacement. It may have gone to another
+        // deployment, whose new sentinels would join this group.
+        let is_retired = shard.is_some_and(|shard| {
+            adopt::is_ip_address(monitor)
+                && !shard.members.iter().filter_map(address_of).any(|it| it == configured)
+        });
         match rendezvous {
-            Rendezvous::Configured => Some(configured),
+            Rendezvous::Configured => (!is_retired).then_some(configured),
             Rendezvous::Master => {
-                let master = self.watched.survey(&monitor.name)?.master;
-                Some(master).filter(|master| *master != configured)
+                // A sentinel that is added later monitors the master of its day.
+                let adopted = || address_of(&shard?.master.node);
+                let master = self.watched.survey(&monitor.name).map(|survey| survey.master);
+                master.or_else(adopted).filter(|master| *master != configured)
             }
         }
     }
@@ -107,7 +121,7 @@ impl Discovery {
     async fn discover(self, monitor: Monitor, rendezvous: Rendezvous) {
         let mut log = RateLimitedLog::new(Duration::from_secs(30));
         while self.watched.is_adoptable(&monitor.name) {
-            let Some(address) = self.address(&monitor, rendezvous) else {
+            let Some(address) = self.address(&monitor, rendezvous).await else {
                 tokio::time::sleep(SETTLED_HELLO_INTERVAL).await;
                 continue;
             };
@@ -115,6 +129,7 @@ impl Discovery {
                 Ok(delay) => delay,
                 Err(error) => {
                     let name = &monitor.name;
+                    self.group.follow_introduction(name);
                     log.info(|| {
                         format!("cannot discover sentinels through {address} ({name}): {error}")
                     });
@@ -135,7 +150,7 @@ impl Discovery {
     ) -> io::Result<Duration> {
         let mut link = link::open(&address.host, address.port, monitor).await?;
         while self.watched.is_adoptable(&monitor.name)
-            && self.address(monitor, rendezvous).as_ref() == Some(address)
+            && self.address(monitor, rendezvous).await.as_ref() == Some(address)
         {
             let hello = self.hello(monitor).await.to_string();
             match link.request(&["SLOTWARD", "HELLO", &hello]).await? {

@@ -21,6 +21,7 @@ use tokio::time::{Instant, timeout};
 use super::features::AnnouncedFeatures;
 use super::formation::{Formation, GroupId};
 use super::history::ClusterHistory;
+use super::introductions::Introductions;
 use super::log::LogStore;
 use super::machine::{OnApplied, StateMachine};
 use super::membership::{KnownPeers, is_running};
@@ -163,6 +164,7 @@ pub(super) struct Inner {
     pub(super) election_timeout: Duration,
     /// Operator-supplied member addresses that have not replied yet, with the time each was added.
     pub(super) peer_hints: Mutex<BTreeMap<String, Instant>>,
+    pub(super) introductions: Mutex<Introductions>,
     pub(super) machine: StateMachine,
     /// The Paxos state. Locked while it is persisted.
     pub(super) formation: tokio::sync::Mutex<Formation>,
@@ -243,6 +245,7 @@ impl Group {
             dir: config.dir,
             election_timeout,
             peer_hints: Mutex::default(),
+            introductions: Mutex::default(),
             machine: applied,
             formation: tokio::sync::Mutex::new(formation),
             name,

@@ -112,7 +112,12 @@ impl Group {
     }
 
     pub(crate) fn hello_request(&self) -> HelloRequest {
-        HelloRequest { from: Some(self.local_identity()), address: self.addresses().own() }
+        HelloRequest {
+            from: Some(self.local_identity()),
+            address: self.addresses().own(),
+            introduction: None,
+            initialized: self.name().is_some(),
+        }
     }
 
     /// The members that have reached this process.
@@ -363,6 +368,7 @@ impl Group {
             self.start_if_planned().await;
             let status = self.status();
             if self.is_settled() && status.leader.is_some() && !self.is_superseded(status.term) {
+                self.on_settled();
                 // A peer that receives our hello learns our address and requests to join.
                 if !self.peer_hints().is_empty() {
                     self.broadcast_hello().await;
@@ -424,7 +430,9 @@ impl Group {
             0 => self.form_if_ready(round, replies).await,
             1 => self.request_join(*groups.first().expect("the set has one group"), replies).await,
             _ => round.conflict_log.warn(|| {
-                "the other sentinels belong to several groups; not joining any".to_owned()
+                "the other sentinels belong to several groups. To choose one, run `slotward cluster add` \
+                 for this sentinel"
+                    .to_owned()
             }),
         }
     }
@@ -458,7 +466,8 @@ impl Group {
     /// Sends a hello to every known address. Returns the replies by address.
     pub(super) async fn broadcast_hello(&self) -> Replies {
         let mut addresses: BTreeSet<String> = self.inner.peers.clone();
-        addresses.extend(self.peer_hints());
+        let hints = self.peer_hints();
+        addresses.extend(hints.iter().cloned());
         addresses.extend(self.hostname_addresses());
         addresses.extend(self.inner.seeds.iter().cloned());
         addresses.extend(self.lock_known_peers().by_address.keys().cloned());
@@ -494,6 +503,12 @@ impl Group {
                 }
             }
             replies.insert(address, (member, reply));
+        }
+        // Another group may have been given a former peer's address. The hints say which is meant.
+        let hinted = hints.iter().filter_map(|address| Some(replies.get(address)?.1.group.clone()));
+        let hinted: BTreeSet<String> = hinted.filter(|group| !group.is_empty()).collect();
+        if self.name().is_none() && hinted.len() == 1 {
+            replies.retain(|_, (_, reply)| reply.group.is_empty() || hinted.contains(&reply.group));
         }
         replies
     }

@@ -10,6 +10,7 @@ mod formation;
 mod group;
 mod history;
 mod host;
+mod introductions;
 mod ledger;
 mod log;
 mod log_writer;

@@ -23,7 +23,7 @@ const RETIRED: &[u8] = b"yes\n";
 pub(super) struct Retirement {
     is_retired: bool,
     on_disk: bool,
-    /// Whether an operator has decided since the start.
+    /// Whether an operator has decided, and the group has yet to follow.
     is_ordered: bool,
 }
 
@@ -71,6 +71,11 @@ impl Group {
                 self.me().resp
             );
         }
+    }
+
+    /// The group has followed the operator's decision, so a later removal counts again.
+    pub(super) fn on_settled(&self) {
+        self.retirement().is_ordered = false;
     }
 
     /// Persists a change. After an error, the next call tries again.

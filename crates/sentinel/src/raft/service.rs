@@ -133,14 +133,18 @@ impl RaftService for Group {
 
     async fn hello(&self, request: Request<HelloRequest>) -> RpcResult<HelloReply> {
         let source = request.extensions().get::<Arc<slotward_auth::Peer>>().map(|peer| peer.ip);
-        let (HelloRequest { from, address }, status) = (request.into_inner(), self.status());
+        let (HelloRequest { from, address, introduction, initialized }, status) =
+            (request.into_inner(), self.status());
+        introduction.into_iter().for_each(|introduction| self.on_introduction(introduction));
         let is_direct =
             address.zip(source).is_some_and(|(address, ip)| self.addresses().record(&address, ip));
         from.iter().for_each(|from| self.record_features(from));
         if let Some(from) = from.and_then(|from| Member::try_from(from).ok()) {
             self.greeted_by()
                 .extend(Some(raft_id(&from)).filter(|id| status.members.contains_key(id)));
-            self.record_direct_peer(from);
+            if !initialized || self.heeds_greeting(&from) {
+                self.record_direct_peer(from);
+            }
         }
         let leader = status.leader.and_then(|leader| status.members.get(&leader));
         let group = self.name().map(|group| group.to_string()).unwrap_or_default();

@@ -206,7 +206,15 @@ fn replicas(call: &mut Call<'_>) -> HandlerResult {
     };
     let view = call.view;
     let nodes = shard.replicas().filter_map(|node| view.topology.nodes.get(&node));
-    let nodes = nodes.filter(|node| !node.for_clients.hidden);
+    // Clients know a replica by its address, which a member without its directory takes over.
+    let is_superseded = |node: &Node| {
+        let others = shard.members.iter().filter(|id| view.fitness(**id).is_running());
+        let mut others = others.filter_map(|id| view.topology.nodes.get(id));
+        others.any(|other| {
+            other.id != node.id && (&other.host, other.port) == (&node.host, node.port)
+        })
+    };
+    let nodes = nodes.filter(|node| !node.for_clients.hidden && !is_superseded(node));
     let entries: Vec<Fields> = nodes.map(|node| replica_fields(view, shard, node)).collect();
     write_entries(call, &entries);
     Ok(())
@@ -306,7 +314,7 @@ fn reset(call: &mut Call<'_>) -> HandlerResult {
     let reset = call.server.watched.with(|state| state.monitor.reset(now(), pattern));
     call.reply.integer((matched + reset) as i64);
     // Operators know that name from Redis, and a cluster's shards have others.
-    if matched > 0 || (&pattern[..] == b"mymaster" && call.view.topology.slots_assigned() > 0) {
+    if matched > 0 || (pattern == b"mymaster" && call.view.topology.slots_assigned() > 0) {
         call.follow_up = FollowUp::RemoveUnreachable(None);
     }
     Ok(())

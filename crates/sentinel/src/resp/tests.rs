@@ -455,9 +455,11 @@ fn status_json() {
             "separate-state"
           ],
           "group": "00000000000000000000000000000007",
+          "id": "a1a1a1a1a1a1a1a1a1a1a1a1a1a1a1a1a1a1a1a1",
           "leader": "10.0.0.9:26371",
           "me": "10.0.0.9:26371",
           "moves": [],
+          "nodes_ahead": {},
           "quorum": true,
           "sentinels": [
             {
@@ -468,7 +470,8 @@ fn status_json() {
               "leader": true,
               "me": true,
               "silence_ms": 0,
-              "voter": true
+              "voter": true,
+              "zone": ""
             },
             {
               "address": "10.0.0.9:26372",
@@ -478,7 +481,8 @@ fn status_json() {
               "leader": false,
               "me": false,
               "silence_ms": 5000,
-              "voter": true
+              "voter": true,
+              "zone": ""
             },
             {
               "address": "10.0.0.9:26373",
@@ -488,7 +492,8 @@ fn status_json() {
               "leader": false,
               "me": false,
               "silence_ms": 200,
-              "voter": true
+              "voter": true,
+              "zone": ""
             }
           ],
           "shards": [
@@ -522,6 +527,7 @@ fn status_json() {
                     "shard-settings",
                     "separate-state"
                   ],
+                  "fitness": "serving",
                   "history_epoch": 3,
                   "id": "0101010101010101010101010101010101010101",
                   "incarnation": 1,
@@ -540,6 +546,7 @@ fn status_json() {
                   "state": "online",
                   "tls_port": 0,
                   "topology": 12,
+                  "unreached": [],
                   "zone": ""
                 },
                 {
@@ -561,6 +568,7 @@ fn status_json() {
                     "shard-settings",
                     "separate-state"
                   ],
+                  "fitness": "promotable",
                   "history_epoch": 3,
                   "id": "0202020202020202020202020202020202020202",
                   "incarnation": 1,
@@ -579,6 +587,7 @@ fn status_json() {
                   "state": "online",
                   "tls_port": 0,
                   "topology": 12,
+                  "unreached": [],
                   "zone": ""
                 }
               ],
@@ -607,6 +616,52 @@ fn status_json() {
             }
           ],
           "slots_assigned": 0,
+          "survival": [
+            {
+              "has_all_nodes": false,
+              "kind": "node",
+              "loses": [],
+              "name": "10.0.0.1:6379"
+            },
+            {
+              "has_all_nodes": false,
+              "kind": "node",
+              "loses": [],
+              "name": "10.0.0.1:6380"
+            },
+            {
+              "has_all_nodes": false,
+              "kind": "sentinel",
+              "loses": [
+                "sentinels"
+              ],
+              "name": "10.0.0.9:26371"
+            },
+            {
+              "has_all_nodes": false,
+              "kind": "sentinel",
+              "loses": [
+                "sentinels"
+              ],
+              "name": "10.0.0.9:26373"
+            },
+            {
+              "has_all_nodes": true,
+              "kind": "host",
+              "loses": [
+                "mymaster"
+              ],
+              "name": "10.0.0.1"
+            },
+            {
+              "has_all_nodes": false,
+              "kind": "host",
+              "loses": [
+                "sentinels"
+              ],
+              "name": "10.0.0.9"
+            }
+          ],
           "term": 5,
           "timing": {
             "down_after_ms": 1200,
@@ -617,7 +672,8 @@ fn status_json() {
             "reconnect_wait_ms": 50
           },
           "unassigned": [],
-          "version": 12
+          "version": 12,
+          "zone": ""
         }"#]]
     .assert_eq(&serde_json::to_string_pretty(&value).unwrap());
 }

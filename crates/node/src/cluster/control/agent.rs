@@ -634,6 +634,7 @@ impl Agent {
         self.node.inherit_settings(topology.inherited_settings(self.myself.member.node));
         self.update_log_context(&topology);
         self.accepted_topology.send_replace(Arc::clone(&topology));
+        self.note_unrelated_data(&previous, &topology);
         self.keep_for_rollback(previous);
         let is_registered = topology.nodes.get(&me.node).is_some_and(|node| node.member() == me);
         self.was_registered |= is_registered;

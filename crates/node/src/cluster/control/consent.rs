@@ -24,6 +24,8 @@ use crate::node::Node;
 
 /// Timeout for querying all sentinels in parallel. The requester waits for two seconds.
 const QUERY_TIMEOUT: Duration = Duration::from_millis(900);
+/// A replica that has just started needs far less to reach a master that runs.
+const MASTER_GONE_AFTER_S: u64 = 2;
 
 /// Checks with the sentinels that this node may join. Returns whether the group is new to the
 /// topology.
@@ -46,7 +48,17 @@ pub(super) async fn check_join(
             if is_member || shares_group(node, sentinel_group, &host, port).await {
                 return Ok(shard.is_none());
             }
-            Err(format!("ERR this node replicates {host}:{port}, which is not a member of {name}"))
+            // Its file may name a master that has been replaced since.
+            let link = &node.replication.link;
+            let is_master_gone =
+                !node.replication.is_linked() && link.down_seconds() >= MASTER_GONE_AFTER_S;
+            if is_master_gone && replaces_wiped_member(node, sentinel_group, &topology) {
+                return Ok(false);
+            }
+            Err(format!(
+                "ERR this node replicates {host}:{port}, which is not a member of {name}. If it belongs \
+                 to {name}, send it REPLICAOF with that master's address, or REPLICAOF NO ONE"
+            ))
         }
         None if replaces_wiped_member(node, sentinel_group, &topology) => Ok(false),
         None if shard.is_some() && changes::has_keys(node) => Err(format!(
@@ -72,11 +84,16 @@ fn replaces_wiped_member(node: &Node, sentinel_group: &SentinelGroup, topology: 
     let has_my_address = |id: &NodeId| {
         topology.nodes.get(id).is_some_and(|member| member.host == host && member.port == port)
     };
-    let has_loaded_keys =
-        node.persistence.loading.current().progress.keys.load(Ordering::Relaxed) > 0;
+    let loading = &node.persistence.loading;
+    let has_brought_keys = if node.replication.is_following() {
+        changes::has_keys(node)
+    } else {
+        loading.started_with_keys.load(Ordering::Relaxed)
+            || loading.current().progress.keys.load(Ordering::Relaxed) > 0
+    };
     let has_group_data = node.replication.shard_epoch().is_some_and(|(id, _)| id == shard.id);
     !release_marker::has_release_marker(settings)
-        && (!has_loaded_keys || has_group_data)
+        && (!has_brought_keys || has_group_data)
         && shard.members.iter().any(has_my_address)
 }
 

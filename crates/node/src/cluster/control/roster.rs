@@ -16,7 +16,10 @@ use std::sync::Arc;
 use slotward_config::SentinelAddress;
 use slotward_failover::SentinelId;
 use slotward_proto::control::Directory as Report;
+use slotward_proto::raft::Introduction;
 use slotward_topology::GENERATION_STEP;
+
+use super::streams::Sentinel;
 
 /// What a sentinel says about itself before the node attaches.
 #[derive(Debug, Clone)]
@@ -87,6 +90,14 @@ impl Members {
             seeds: addresses("seed ")?,
             sentinels: addresses("sentinel ")?,
         })
+    }
+
+    /// Describes the group to a sentinel that has lost its directory.
+    pub(super) fn introduction(&self, master: String) -> Introduction {
+        let names = |all: &[SentinelAddress]| {
+            all.iter().map(|it| Sentinel::name_of(it).to_string()).collect()
+        };
+        Introduction { master, members: names(&self.sentinels), seeds: names(&self.seeds) }
     }
 
     /// The contents of the file.

@@ -179,7 +179,7 @@ impl Sentinel {
         let mut refused_since = None;
         let mut lifeline = Lifeline::default();
         while !inbox.is_closed() {
-            let result = match self.identify(&inbox).await {
+            let result = match self.identify(&directory, &inbox).await {
                 Ok((id, None)) => {
                     self.run_stream(id, member, &directory, &inbox, &mut lifeline).await
                 }
@@ -224,10 +224,15 @@ impl Sentinel {
     /// Asks who is at this address, and asks the agent whether to attach to it.
     async fn identify(
         &self,
+        directory: &Directory,
         inbox: &mpsc::UnboundedSender<Input>,
     ) -> Result<(SentinelId, Option<Refusal>), tonic::Status> {
         let mut client = RaftClient::new(self.channel.clone());
-        let reply = tokio::time::timeout(OPEN_TIMEOUT, client.hello(HelloRequest::default())).await;
+        let hello = HelloRequest {
+            introduction: directory.introduction_for(&self.name),
+            ..HelloRequest::default()
+        };
+        let reply = tokio::time::timeout(OPEN_TIMEOUT, client.hello(hello)).await;
         let reply = reply.map_err(|_| tonic::Status::deadline_exceeded("timed out"))??.into_inner();
         // A sentinel's Raft id is the start of its ID.
         let id_of = |sentinel: &slotward_proto::raft::Sentinel| {

@@ -2,6 +2,7 @@
 //! command for the others.
 
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
 use serde_json::Value;
@@ -23,6 +24,8 @@ pub(super) struct Outage {
     /// When to log advice next. `None` without an outage.
     advice_at: Option<Millis>,
     rebuild: Option<JoinHandle<()>>,
+    /// When to log next why the rebuild waits.
+    explain_at: Option<Millis>,
 }
 
 impl Agent {
@@ -83,8 +86,20 @@ impl Agent {
         let sentinels = self.sentinels_connected_first();
         let group = self.roster.group().to_owned();
         let me = self.myself.member.node;
+        let should_explain = now >= *self.outage.explain_at.get_or_insert(now + ADVICE_AFTER);
+        if should_explain {
+            self.outage.explain_at = Some(now + ADVICE_INTERVAL);
+        }
         self.outage.rebuild = Some(slotward_tasks::spawn_local(async move {
             let Some(status) = streams::status(&sentinels).await else { return };
+            let absent = absent_addresses(&topology, &status.document);
+            if should_explain && !absent.is_empty() {
+                tracing::warn!(
+                    "the sentinels have lost their log, and its rebuild waits for {}. Start them, or run \
+                     `slotward cluster recover`",
+                    Vec::from_iter(absent).join(", ")
+                );
+            }
             if !status.has_quorum || !must_rebuild(me, &topology, &group, &status.document) {
                 return;
             }
@@ -98,6 +113,21 @@ impl Agent {
     }
 }
 
+/// The addresses of the shards' nodes, whatever their group, at which none has come to the sentinels.
+/// A node that has lost its directory is listed twice for a while.
+fn absent_addresses(topology: &Topology, status: &Value) -> BTreeSet<String> {
+    let members = topology.shards.values().flat_map(|shard| &shard.members);
+    let (absent, present): (Vec<_>, _) =
+        members.partition(|id| status["nodes_ahead"][id.to_string()].is_null());
+    let addresses = |ids: Vec<&NodeId>| {
+        let address = |id: &NodeId| {
+            topology.nodes.get(id).map_or(id.to_string(), |it| format!("{}:{}", it.host, it.port))
+        };
+        BTreeSet::from_iter(ids.into_iter().map(address))
+    };
+    &addresses(absent) - &addresses(present)
+}
+
 /// Whether the sentinels are a new group that has never served, every node of a shard waits for it,
 /// and `me` is the first with the newest topology. Nobody then knows of a later failover or slot
 /// move, so the rebuild undoes none.
@@ -106,8 +136,8 @@ fn must_rebuild(me: NodeId, topology: &Topology, own_group: &str, status: &Value
     let is_new = status["group"] != own_group && status["shards"].as_array().is_some_and(is_unused);
     let rank = |id: &NodeId| Some((status["nodes_ahead"][id.to_string()].as_u64()?, Reverse(*id)));
     let members = topology.shards.values().flat_map(|shard| &shard.members);
-    let ranks: Option<Vec<_>> = members.map(rank).collect();
-    is_new && ranks.into_iter().flatten().max() == Some((topology.version, Reverse(me)))
+    let is_first = members.filter_map(rank).max() == Some((topology.version, Reverse(me)));
+    is_new && is_first && absent_addresses(topology, status).is_empty()
 }
 
 #[cfg(test)]

@@ -1,12 +1,13 @@
 //! Handling of lost, restored or copied data directories, and reporting of discarded data.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use serde_json::json;
 use slotward_config::SentinelAddress;
 use slotward_failover::{ClusterEvent, Entry, EventKind, NodeRole};
 use slotward_node_base::platform::clock;
-use slotward_topology::{Health, Liveness, Topology};
+use slotward_topology::{GENERATION_STEP, Health, Liveness, Topology};
 use slotward_types::Incarnation;
 use tokio::sync::oneshot;
 
@@ -28,6 +29,22 @@ impl Agent {
         let Some((id, epoch)) = self.node.replication.shard_epoch() else { return };
         if previous.shards.get(&id).is_some_and(|shard| shard.epoch == epoch) {
             self.node.persistence.rollbacks.topology.store(Some(previous));
+        }
+    }
+
+    /// Sentinels that have lost their log number shards and epochs anew. If the old log is then
+    /// rebuilt, equal numbers do not mean that the node's data has anything in common with the shard's.
+    pub(super) fn note_unrelated_data(&self, previous: &Topology, topology: &Topology) {
+        let is_rebuilt = topology.version / GENERATION_STEP > previous.version / GENERATION_STEP;
+        let Some(old) = previous.shard_of(self.myself.member.node).filter(|_| is_rebuilt) else {
+            return;
+        };
+        let knows_master = topology.shards.get(&old.id).is_some_and(|shard| {
+            let mut masters = shard.takeovers.iter().map(|it| it.from).chain([shard.master]);
+            masters.any(|master| master.node == old.master.node)
+        });
+        if !knows_master {
+            self.node.replication.has_unrelated_data.store(true, Ordering::Relaxed);
         }
     }
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use slotward_failover::{NodeEvent, SentinelId};
+use slotward_topology::NodeKind;
 use tokio::sync::watch;
 
 use super::super::roster::{Identity, Members, Refusal};
@@ -84,7 +85,12 @@ impl Agent {
             self.stream_tasks
                 .insert(name, (sentinel, slotward_tasks::spawn_local(stream).abort_handle()));
         }
-        self.node.cluster.directory.set_sentinels(self.roster.group(), addresses);
+        let master = match &self.myself.kind {
+            NodeKind::Plain { group } => group.clone(),
+            NodeKind::Cluster => String::new(),
+        };
+        let introduction = self.roster.members().introduction(master);
+        self.node.cluster.directory.set_sentinels(self.roster.group(), addresses, introduction);
     }
 
     fn disconnect(&mut self, address: &str) {
@@ -123,6 +129,7 @@ impl Agent {
 
     /// Whether streams are open to a majority of sentinels.
     pub(super) fn has_sentinel_quorum(&self) -> bool {
-        self.streams.len() > self.roster.size() / 2
+        // The roster also lists those that have given up their votes.
+        self.streams.len() >= self.machine.majority().min(self.roster.size() / 2 + 1)
     }
 }
