@@ -1,6 +1,7 @@
 """Members are replaced, added and removed, and the cluster can still fail over."""
 
 import json
+import signal
 import subprocess
 import urllib.request
 
@@ -66,6 +67,22 @@ def test_the_first_files_work_after_all_sentinels_were_replaced(start):
                            for node in (replica, absent)), "the failover")
 
 
+def test_a_sentinel_that_thaws_after_its_replacement_has_no_vote(start):
+    cluster = start(masters=1, replicas=0)
+    (node,), leader = cluster.nodes, leader_of(cluster)
+    old = next(sentinel for sentinel in cluster.sentinels if sentinel is not leader)
+    change(node, "remove", old.address)
+    change(node, "add", old.address)
+    new = new_sentinel(cluster, harness.sentinel_list(cluster.sentinels))
+    eventually(lambda: new.address in voters(node), "the new voter")
+    old.signal(signal.SIGSTOP)
+    eventually(lambda: any(sentinel["down"] for sentinel in report(node)["sentinels"]), "the old one to be down")
+    change(node, "replace", old.address, new.address)
+    old.signal(signal.SIGCONT)
+    eventually(lambda: old.address in [sentinel["address"] for sentinel in report(node)["sentinels"]], "its return")
+    assert "has no vote" in old.log and len(voters(node)) == 3
+
+
 def test_a_sentinel_that_has_moved_counts_for_the_majority(start):
     cluster = start(masters=1)
     master, replica = cluster.nodes
@@ -88,7 +105,10 @@ def test_nodes_are_replaced_alive_or_dead_while_another_is_down(start):
     write(master, "key")
     replica_of(cluster, other).kill()
 
-    second = new_node(cluster)
+    second = new_node(cluster, "--maxmemory", "3mb", "--maxmemory-policy", "allkeys-lru")
+    master.call("SETRANGE", "{b}large", 8 << 20, "x")
+    assert "--allow-eviction" in change(other, "replace", master.address, second.address, status=1)
+    second.call("CONFIG", "SET", "maxmemory", 0)
     plan = json.loads(change(other, "replace", master.address, second.address, "--dry-run", "--json"))
     assert [step["step"] for step in plan["steps"]] == ["meet", "follow", "sync", "take-over", "forget"]
     words = [BINARY, "cluster", "replace", master.address, second.address, "--cluster", other.address]
@@ -105,6 +125,11 @@ def test_nodes_are_replaced_alive_or_dead_while_another_is_down(start):
     change(other, "reshard", "--to", other.address, "--slots", 10)
     second.kill()
     eventually(lambda: third.info("replication")["role"] == "master" and count(third, "key") == 100, "the failover")
+
+    # A dead master boots once more after its replacement. It has no replicas to wait for.
+    change(other, "replace", second.address, new_node(cluster).address)
+    second.start()
+    eventually(lambda: second.call("FLUSHALL") and second.call("DBSIZE") == 0, "the removed node to answer")
 
 
 def test_a_plan_that_survives_less_is_refused_unless_accepted(start):
@@ -129,6 +154,24 @@ def test_a_plan_that_survives_less_is_refused_unless_accepted(start):
     assert "would not survive" in change(master, "remove", replica.address, "--accept-risk", other.address, status=1)
     change(master, "remove", replica.address, "--accept-risk", master.address)
     eventually(lambda: fatal(master) == {master.address}, "the status to show the risk")
+
+
+def test_no_plan_takes_the_last_copy_of_a_shard_without_a_master(start):
+    cluster = start("--appendonly", "yes", masters=2, sentinels=1)
+    master, other = cluster.nodes[:2]
+    replica = replica_of(cluster, master)
+    write(master, "key")
+    master.wait_replicated(1)
+    replica.stop()
+    eventually(lambda: not members(other)[replica.address]["promotable"], "the replica to be stale")
+    master.kill()
+    replica.start()
+    eventually(lambda: [members(other)[node.address]["state"] for node in (master, replica)] == ["failed", "online"],
+               "a shard without a master")
+    for words in (["remove", replica.address], ["remove", master.address],
+                  ["add", replica.address, "--replica-of", other.address]):
+        assert "cluster recover" in change(other, *words, "--accept-risk", master.address, status=1)
+    assert replica.info("keyspace")["db0"]["keys"] == 100
 
 
 def test_status_doctor_and_metrics_name_a_zone_with_a_whole_shard(folder):

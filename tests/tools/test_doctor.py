@@ -17,8 +17,15 @@ while os.clock() - begun < 0.3 do redis.call('GET', KEYS[1]) end"""
 
 @pytest.fixture
 def spread(folder):
-    """Three masters and their replicas, each on a host of its own."""
+    """Three masters and their replicas, each on a host of its own, and sentinels on three of those."""
     cluster = harness.Cluster(folder)
+    local = harness.sentinel_list(cluster.sentinels)
+    for host, sentinel in zip(HOSTS[:3], cluster.sentinels, strict=True):
+        sentinel.host = host
+    addresses = harness.sentinel_list(cluster.sentinels)
+    for process in cluster.sentinels + cluster.nodes:
+        process.command[process.command.index(local)] = addresses
+        process.command[process.command.index("--bind") + 1] = process.host
     for host, node in zip(HOSTS, cluster.nodes):
         node.command += ["--bind", *HOSTS, "--cluster-announce-ip", host]
     try:

@@ -16,6 +16,9 @@ def test_a_password_change_keeps_edits_that_wait_for_a_restart(tmp_path):
     try:
         file.write_text(file.read_text().replace("zone old", "zone new").replace("maxclients 100", "maxclients 200"))
         run("cluster", "password", "app", "--new-pass", "second", "--cluster", node.address)
+        file.write_text(edited := file.read_text() + "user pending on nopass +ping\n")
+        assert "edits that wait" in run("cluster", "password", "app", "--new-pass", "third", "--cluster", node.address)
+        assert file.read_text() == edited
         node.kill()
         assert node.start().call("ACL", "WHOAMI", username="app", password="second") == "app"
         assert node.client().config_get("zone", "maxclients") == {"zone": "new", "maxclients": "200"}

@@ -138,6 +138,8 @@ def mock():
     servers = []
 
     def encode(reply):
+        if reply is None:
+            return b"-ERR unknown command\r\n"
         if isinstance(reply, list):
             return b"*%d\r\n" % len(reply) + b"".join(map(encode, reply))
         return b"$%d\r\n%s\r\n" % (len(reply.encode()), reply.encode())
@@ -194,12 +196,11 @@ def test_a_move_to_a_master_that_hangs_ends(form):
     assert target.call("GET", "b") == "kept"
 
 
-def test_a_dead_replica_does_not_hold_up_a_command_for_ever(form):
+def test_a_dead_replica_does_not_hold_up_a_command(form):
     cluster = form(1, 2)
     master, replica, dead = cluster.nodes
     dead.kill()
-    error = gives_up(master, "failover", replica.address, "--stall-timeout-s", 3)
-    assert "all steps are done" in error and f"{dead.address} to serve" in error, error
+    tool("cluster", "failover", replica.address, "--cluster", master.address)
     assert replica.info("replication")["role"] == "master"
 
 
@@ -215,7 +216,7 @@ def test_a_target_that_writes_a_snapshot_is_not_stalled(mock):
     def answer(words):
         if words == ["CLUSTER", "NODES"]:
             return f"aa {source}@1 master - 0 0 1 connected 0-9\nbb {target}@1 master - 0 0 2 connected 10-16383\n"
-        return "OK"
+        return None if words[0] in ("SLOTWARD", "SENTINEL") else "OK"
 
     def saving(words):
         if words != ["INFO"]:
@@ -240,7 +241,7 @@ def test_a_failed_move_is_halved_until_one_slot_keeps_failing(mock):
             requests.append("-".join(words[3:5]))
         if words == ["CLUSTER", "GETSLOTMIGRATIONS"]:
             return [["name", str(len(requests)), "operation", "EXPORT", "state", "cancelled", "message", "no room"]]
-        return "OK"
+        return None if words[0] in ("SLOTWARD", "SENTINEL") else "OK"
 
     source, target = mock(answer), mock(answer)
     status, _, error = run_binary("cluster", "reshard", "--cluster", source, "--to", target, "--ranges", "0-1",

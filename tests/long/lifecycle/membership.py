@@ -195,8 +195,11 @@ def lose_directory(site):
         site.settle()
     member.empty_directory()
     site.start(member)
-    if site.deployment.is_embedded:
-        site.tools.run("cluster", "add", member.address, seeds=[node for node in site.nodes() if node is not member])
+    seeds = [line.split()[1:] for line in member.file.read_text().splitlines() if line.startswith("sentinels ")]
+    has_lost_contact = seeds and not any(sentinel.address in seeds[0] for sentinel in site.sentinels())
+    if site.deployment.is_embedded or has_lost_contact:
+        others = [node for node in site.nodes(member.group) if node is not member]
+        site.tools.run("cluster", "add", member.address, seeds=others, group=member.group)
 
 
 def change_address(site):
