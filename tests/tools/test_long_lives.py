@@ -6,7 +6,7 @@ from support import harness
 from support.certificates import Authority
 from support.following import Following
 from support.harness import BINARY, HOST, eventually, free_port
-from support.recovery import run
+from support.recovery import run, wipe
 
 
 def test_a_password_change_keeps_edits_that_wait_for_a_restart(tmp_path):
@@ -24,6 +24,26 @@ def test_a_password_change_keeps_edits_that_wait_for_a_restart(tmp_path):
         assert node.client().config_get("zone", "maxclients") == {"zone": "new", "maxclients": "200"}
     finally:
         node.kill()
+
+
+def test_a_node_without_its_directory_rejoins_after_a_password_change(tmp_path):
+    cluster = harness.Cluster(tmp_path, masters=1, sentinel_count=1, sentinel_options=["--masterauth", "old"])
+    for node in cluster.nodes:
+        (file := tmp_path / f"{node.port}.conf").write_text("requirepass old\nmasterauth old\n")
+        node.command.insert(2, str(file))
+    master, replica = cluster.nodes
+    try:
+        cluster.start()
+        run("cluster", "create", "--masters", 1, master.address, replica.address, "--pass", "old")
+        for step in (["--pass", "old"], ["--pass", "new", "--end-old"]):
+            run("cluster", "password", "default", "--new-pass", "new", *step, "--cluster", master.address)
+        assert "masterauth new" in file.read_text().replace('"', "")
+        master.call("SET", "key", "value", password="new")
+        wipe(replica)
+        replica.start()
+        eventually(lambda: replica.call("DBSIZE", password="new") == 1, "the replica to sync")
+    finally:
+        cluster.kill()
 
 
 def test_a_continuous_backup_follows_a_rotation_of_the_authority(tmp_path):

@@ -389,7 +389,8 @@ impl Rotation<'_> {
         let acl_file = setting(client, "aclfile").unwrap_or_default();
         for file in [&config_file, &acl_file].into_iter().filter(|file| !file.is_empty()) {
             let saved = if *file == config_file {
-                save_settings(client, &["user", "requirepass", "masterauth"])
+                let is_login = master_user(client).is_ok_and(|user| user == self.name);
+                save_settings(client, if is_login { &["user", "masterauth"] } else { &["user"] })
             } else {
                 client.call(&["ACL", "SAVE"]).map(drop)
             };

@@ -49,10 +49,15 @@ fn rewrite_module_settings(text: &str, config: &Config) -> String {
     out
 }
 
-/// Like `rewrite`, but updates only the named settings.
+/// Like `rewrite`, but updates only the named settings. The line of one that is cluster-wide gets the
+/// value in effect, which a node without its directory needs for `masterauth`.
 pub fn rewrite_only(text: &str, config: &Config, names: &[&str]) -> String {
     let defaults = Config::new();
     let is_selected = |row: &Setting| names.contains(&row.name);
+    let config = &mut config.clone();
+    for (row, _) in text.lines().filter_map(parse_line).filter(|(row, _)| is_selected(row)) {
+        config.keep_locally(row.name);
+    }
     let differs = |row: &Setting| row.value(config.settings()) != row.value(defaults.settings());
     rewrite_filtered(text, config, is_selected, |row| is_selected(row) && differs(row))
 }

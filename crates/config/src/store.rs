@@ -264,6 +264,11 @@ impl Config {
         Config { settings: Arc::new(settings), overridden: BTreeMap::new(), ..self.clone() }
     }
 
+    /// Makes the value in effect the node's own, if the setting is cluster-wide.
+    pub(crate) fn keep_locally(&mut self, name: &str) {
+        self.overridden.remove(name);
+    }
+
     /// Sets a value determined by the process, such as the absolute `dir`, bypassing mutability
     /// checks.
     ///
