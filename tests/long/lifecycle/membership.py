@@ -245,6 +245,6 @@ def reuse_address(site):
     except Refused as error:
         problem = f"replies {error}"
     if problem:
-        site.record(Fault("strangers-are-left-alone", f"the server at the address of {node} {problem}"))
+        site.record(Fault("leaves-others-alone", f"the server at the address of {node} {problem}"))
     site.kill(stranger)
     site.start(node)
