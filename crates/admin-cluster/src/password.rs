@@ -159,8 +159,10 @@ fn sentinel_addresses(options: &Password, report: &Report, nodes: &[String]) -> 
     };
     let mut addresses = BTreeSet::from_iter(options.sentinels.addresses().iter().cloned());
     // A complete list may name the same sentinels differently, as behind NAT.
-    if addresses.len() < report.sentinels.len() {
-        addresses.extend(report.sentinels.iter().map(|one| one.address.clone()));
+    if addresses.len() < report.sentinels.len() && !report.has_embedded_sentinels() {
+        // One that was removed and has stopped stays in the list for a while.
+        let members = report.sentinels.iter().filter(|one| one.voter || !one.down);
+        addresses.extend(members.map(|one| one.address.clone()));
     }
     addresses.retain(|address| !is_node(address));
     addresses

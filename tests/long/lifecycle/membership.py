@@ -222,20 +222,20 @@ def reuse_address(site):
     node = pick(site, dispensable(site, site.nodes()))
     site.kill(node)
     site.settle()
-    stranger = site.new_member("stranger", site.new_machine(), node.port)
-    lines = [*configuration.listening(site.access, node.port), f"dir {stranger.directory}", "io-threads 1", ""]
-    stranger.file.write_text("\n".join(lines))
+    unrelated = site.new_member("unrelated", site.new_machine(), node.port)
+    lines = [*configuration.listening(site.access, node.port), f"dir {unrelated.directory}", "io-threads 1", ""]
+    unrelated.file.write_text("\n".join(lines))
 
     def call(*command):
-        return stranger.call(*command, user=None)
+        return unrelated.call(*command, user=None)
 
-    stranger.start()
-    require("starts", "the stranger", lambda: call("SET", "invoice", "paid"))
-    stranger.stop()
-    stranger.machine = node.machine
-    site.note(f"start {stranger}")
-    stranger.start()
-    require("starts", "the stranger", lambda: call("INFO", "server"))
+    unrelated.start()
+    require("starts", "the unrelated server", lambda: call("SET", "invoice", "paid"))
+    unrelated.stop()
+    unrelated.machine = node.machine
+    site.note(f"start {unrelated}")
+    unrelated.start()
+    require("starts", "the unrelated server", lambda: call("INFO", "server"))
     # Nothing signals that a server has been left alone.
     time.sleep(2 * configuration.DOWN_AFTER_S)
     try:
@@ -246,5 +246,5 @@ def reuse_address(site):
         problem = f"replies {error}"
     if problem:
         site.record(Fault("leaves-others-alone", f"the server at the address of {node} {problem}"))
-    site.kill(stranger)
+    site.kill(unrelated)
     site.start(node)

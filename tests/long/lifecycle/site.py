@@ -1,5 +1,6 @@
 """A running deployment, and the operator's idea of who belongs to it."""
 
+import collections
 import contextlib
 import datetime
 import itertools
@@ -207,7 +208,11 @@ class Site(contextlib.AbstractContextManager):
             assert sorted(voter["address"] for voter in report.voters) == expected, f"the voters should be {expected}"
         elif len(self.running()) == len(self.members):
             count = 5 if len(self.members) >= 5 else 3 if len(self.members) >= 3 else 1
-            assert len(report.voters) == count, f"there should be {count} voters"
+            # Three are better than five of which one host or zone must have the majority.
+            places = [collections.Counter(place(member.machine) or member for member in self.members)
+                      for place in (lambda machine: machine, lambda machine: machine.zone)]
+            is_crowded = count == 5 and any(sum(min(size, 2) for size in sizes.values()) < 5 for sizes in places)
+            assert len(report.voters) in ({3, 5} if is_crowded else {count}), f"there should be {count} voters"
 
     def settle(self):
         """Waits until the sentinels know exactly the members, and all that run are in sync. Returns their report."""
