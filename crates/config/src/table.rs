@@ -758,7 +758,7 @@ settings! {
         "10000" => row(Int(0, MAX)).stored();
 
     // Slotward's own: the sentinels, leases and the control plane.
-    /// Sentinels for the first contact, as `host:port` or `host:port@grpcport`; empty for a standalone node.
+    /// Seed sentinels, as `host:port` or `host:port@grpcport`; empty for a standalone node.
     sentinels: Vec<SentinelAddress> = "sentinels", "" => row(Words).at_start();
     /// (Sentinel) the first members of the group. A sentinel that is not among them joins it.
     peers: Vec<SentinelAddress> = "peers", "" => row(Words).at_start();

@@ -56,12 +56,21 @@ def restart_some(site):
         site.settle()
 
 
-def _check_completeness(site, claims):
+def _steady_claims(site):
+    """Right after a restart, the claims rightly count the member or its connections as missing."""
     running = site.running()
     expected = {member.address for member in running} | {member.host for member in running}
     expected |= {member.machine.zone for member in running if member.machine.zone}
-    if missing := expected - {claim.name for claim in claims}:
-        site.record(Fault("claim-is-complete", f"`survival` says nothing of {sorted(missing)}"))
+
+    def read():
+        before = site.tools.release.claims()
+        site.settle()
+        claims = site.tools.release.claims()
+        missing = expected - {claim.name for claim in claims}
+        assert not missing, f"`survival` says nothing of {sorted(missing)}"
+        assert claims == before, "`survival` keeps changing"
+        return claims
+    return require("claim-is-complete", "a claim for each member, host and zone", read, 30)
 
 
 def _require_loss(site, report, claim):
@@ -79,9 +88,7 @@ def _require_loss(site, report, claim):
 
 def test_claim(site):
     """Crashes something, requires what the deployment has claimed, and brings it back."""
-    site.settle()
-    claims = site.tools.release.claims()
-    _check_completeness(site, claims)
+    claims = _steady_claims(site)
     report = site.report()
     claims = [claim for claim in claims if claim.victims(site.running())]
     survived = [claim for claim in claims if not claim.loses]

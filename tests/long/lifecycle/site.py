@@ -189,6 +189,8 @@ class Site(contextlib.AbstractContextManager):
                     assert entry["state"] != "online", f"{node} counts as running"
                     continue
                 assert node.address in report.copies(shard), f"{node} is not promotable"
+                unreached = set(entry.get("unreached", ())) & {member.address for member in self.sentinels()}
+                assert not unreached, f"{node} has no connection to {unreached}"
                 assert node.group in (None, shard["name"]), f"{node} is in another group"
         # Right after a restart, the sentinels still describe the process before it.
         for node in self.nodes():

@@ -189,7 +189,7 @@ fn rebuild_risk(unreachable: &[Unreachable], later_masters: &[&str]) -> String {
             if unreachable.is_empty() { String::new() } else { rebuild_risk(unreachable, &[]) };
         let names = later_masters.join(", ");
         let later =
-            format!("The keys that {names} has accepted since go to a rollback file. {others}");
+            format!("The keys written to {names} since then go to a rollback file. {others}");
         return later.trim_end().to_owned();
     }
     if unreachable.is_empty() {

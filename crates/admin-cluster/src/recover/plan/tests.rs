@@ -177,6 +177,8 @@ fn slots_without_an_owner_are_reported() {
 fn a_rebuild_promises_nothing_about_nodes_that_did_not_reply() {
     let mut survey = lost();
     survey.topologies = vec![stored("x:1", 9, false, false)];
+    assert!(plan(&survey).steps[0].loses.contains("x:1, y:1"));
+    survey.topologies[0].1.nodes = vec![node("x", None), node("y", None)];
     assert!(plan(&survey).steps[0].loses.contains("No keys are lost."));
     survey.unreachable.push(Unreachable { address: "a:1".to_owned(), error: String::new() });
     assert_eq!(
