@@ -464,10 +464,8 @@ impl SentinelMachine {
         self.track_master_offset(&beat);
         let delay = self.health_delay();
         if let Some(watched) = self.nodes.get_mut(&node) {
-            // Both decide where clients are sent.
-            let service = |beat: &Heartbeat| (beat.serving.then_some(beat.epoch), beat.link);
-            if watched.heartbeat.as_ref().map_or((None, LinkState::None), service) != service(&beat)
-            {
+            let serving_epoch = |beat: &Heartbeat| beat.serving.then_some(beat.epoch);
+            if watched.heartbeat.as_ref().and_then(serving_epoch) != serving_epoch(&beat) {
                 self.next_health_at = self.next_health_at.min(now + delay);
             }
             if let Some(node) = self.topology.nodes.get(&node)
