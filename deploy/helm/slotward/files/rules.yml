@@ -32,6 +32,17 @@ groups:
           summary: "Shard {{ $labels.shard }} has no promotable replica."
           description: "docs/operate/monitoring.md#slotwardshardunprotected"
 
+      - alert: SlotwardWouldNotSurvive
+        # SlotwardShardUnprotected covers shards without a promotable replica, unless they are meant to have none.
+        expr: >-
+          max by (cluster, kind, name) (slotward_survives_loss) == 0
+          unless on (cluster) max by (cluster, shard) (slotward_shard_promotable_replicas) == 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The cluster would not survive the loss of {{ $labels.kind }} {{ $labels.name }}."
+          description: "docs/operate/monitoring.md#slotwardwouldnotsurvive"
+
       - alert: SlotwardNoLeader
         expr: max by (cluster) (slotward_sentinel_has_leader) == 0
         for: 15s
