@@ -282,7 +282,7 @@ fn a_takeover_promotes_a_replica_outside_the_in_sync_set() {
 
 #[test]
 fn restarted_sentinels_keep_a_master_that_reconnects_just_after_its_replica() {
-    for seed in 0..10 {
+    for seed in 0..40 {
         let (mut world, master) = start_shard(seed, 2);
         let nodes: Vec<_> = world.nodes().collect();
         for sentinel in world.sentinels() {
@@ -298,6 +298,7 @@ fn restarted_sentinels_keep_a_master_that_reconnects_just_after_its_replica() {
                 world.restore_link(node, sentinel);
                 world.restore_link(sentinel, node);
             }
+            world.reconnect(node);
             world.run_for(300);
         }
         assert_converges(&mut world);

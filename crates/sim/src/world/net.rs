@@ -214,14 +214,23 @@ impl World {
                             self.on_stream_closed(node, sentinel, conn);
                         }
                     }
-                    None => self.open_stream(node, sentinel),
+                    None => self.open_stream(node, sentinel, false),
                 }
             }
         }
     }
 
-    fn open_stream(&mut self, node: Proc, sentinel: Proc) {
-        let connects_now = self.random.chance(600);
+    /// Makes the node dial its sentinels now, instead of after a random delay.
+    pub fn reconnect(&mut self, node: Proc) {
+        for sentinel in self.sentinels() {
+            if !self.procs[node].streams.contains_key(&sentinel) {
+                self.open_stream(node, sentinel, true);
+            }
+        }
+    }
+
+    fn open_stream(&mut self, node: Proc, sentinel: Proc, is_due: bool) {
+        let connects_now = is_due || self.random.chance(600);
         if !connects_now || !self.is_running(sentinel) || !self.net.is_connected(node, sentinel) {
             return;
         }
