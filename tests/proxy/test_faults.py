@@ -219,7 +219,8 @@ def test_a_removed_entry_closes_its_clients(folder):
         entry = replica_of(cluster, master)
         client = primary(entry)
         assert client.call("BLPOP", "b", 0.2) is None
-        assert harness.run_binary("cluster", "remove", entry.address, "--cluster", master.address)[0] == 0
+        assert harness.run_binary("cluster", "remove", entry.address, "--accept-risk", entry.address,
+                                  "--cluster", master.address)[0] == 0
         assert client.file.read() == b""
 
 
