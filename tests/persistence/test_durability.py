@@ -42,7 +42,12 @@ def restart(group: Group) -> str:
     group.start()
     address = group.sentinels[0].address
     eventually(lambda: all("cluster_state:ok" in node.call("CLUSTER", "INFO") for node in group.nodes), "the cluster")
-    eventually(lambda: "(" not in slotward("cluster", "status", "--sentinels", address).split("sentinels")[0], "it")
+
+    def is_up() -> bool:
+        lines = slotward("cluster", "status", "--sentinels", address).splitlines()
+        return "(" not in "\n".join(line for line in lines if "the loss of" not in line).split("sentinels")[0]
+
+    eventually(is_up, "it")
     return slotward("cluster", "status", "--sentinels", address)
 
 
