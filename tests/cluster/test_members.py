@@ -5,6 +5,8 @@ import signal
 import subprocess
 import urllib.request
 
+import pytest
+
 from support import harness
 from support.harness import BINARY, HOST, Process, eventually, free_port, run_binary
 from support.recovery import members, report, run
@@ -130,6 +132,37 @@ def test_nodes_are_replaced_alive_or_dead_while_another_is_down(start):
     change(other, "replace", second.address, new_node(cluster).address)
     second.start()
     eventually(lambda: second.call("FLUSHALL") and second.call("DBSIZE") == 0, "the removed node to answer")
+
+
+def test_a_replacement_outlasts_a_master_that_stalls_after_the_sync(start):
+    cluster = start(masters=1)
+    master, old = cluster.nodes
+    new = new_node(cluster)
+    write(master, "key")
+    master.call("CONFIG", "SET", "rdb-key-save-delay", 100_000)
+    words = [BINARY, "cluster", "replace", old.address, new.address, "--cluster", old.address]
+    with subprocess.Popen(words, stderr=subprocess.PIPE, text=True) as tool:
+        try:
+            eventually(lambda: new.info("replication")["master_sync_in_progress"], "the sync to begin")
+            tool.send_signal(signal.SIGSTOP)
+            master.call("CONFIG", "SET", "rdb-key-save-delay", 0)
+            eventually(cluster.promotable, "the new node to be in sync")
+            # Without a majority, the shard has no master until this one goes on.
+            for sentinel in cluster.sentinels[1:]:
+                sentinel.kill()
+            master.signal(signal.SIGSTOP)
+            eventually(lambda: members(old)[master.address]["state"] != "online", "the master to be down")
+            tool.send_signal(signal.SIGCONT)
+            with pytest.raises(subprocess.TimeoutExpired):
+                tool.wait(3)
+            master.signal(signal.SIGCONT)
+            eventually(lambda: members(old)[master.address]["state"] == "online", "the master to be back")
+            for sentinel in cluster.sentinels[1:]:
+                sentinel.start()
+            assert tool.wait() == 0, tool.stderr.read()
+        finally:
+            tool.kill()
+    assert old.address not in members(new)
 
 
 def test_a_plan_that_survives_less_is_refused_unless_accepted(start):

@@ -71,8 +71,8 @@ pub(crate) struct RiskOptions {
 }
 
 impl RiskOptions {
-    fn check(&self, access: &Access, steps: &[Step]) -> anyhow::Result<()> {
-        RiskCheck { access, sentinels: &self.sentinels, accepted: &self.accept_risk }.check(steps)
+    fn checker<'a>(&'a self, access: &'a Access) -> RiskCheck<'a> {
+        RiskCheck { access, sentinels: &self.sentinels, accepted: &self.accept_risk }
     }
 }
 
@@ -361,7 +361,7 @@ impl ChangeOptions {
         let is_harmless =
             |step: &Step| matches!(step, Step::TakeOver { .. } | Step::Restart { .. });
         if !plan.steps.iter().all(is_harmless) {
-            risks.check(access, &plan.steps)?;
+            risks.checker(access).check(&plan.steps)?;
         }
         let mut is_checked = match plan.check_memory(access) {
             Err(error) if error.is::<DoesNotFit>() => return Err(error),
@@ -390,7 +390,9 @@ impl ChangeOptions {
         for (index, step) in plan.steps.iter().enumerate() {
             // A sync can take hours, and only now do the sentinels know all about the new nodes.
             if after_syncs == Some(index) {
-                risks.check(&executor.access, &plan.steps[index..])?;
+                let checker = risks.checker(&executor.access);
+                checker.wait_for_masters(&plan.steps[index..], stall_timeout)?;
+                checker.check(&plan.steps[index..])?;
             }
             if matches!(step, Step::Move { .. }) && !std::mem::replace(&mut is_checked, true) {
                 executor.check_memory(plan)?;

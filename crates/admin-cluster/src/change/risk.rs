@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::bail;
 use slotward_admin_client::access::Access;
+use slotward_admin_client::stop;
 use slotward_resp::info::field;
 use slotward_topology::survival::{Layout, Loss};
 
@@ -40,6 +41,19 @@ impl RiskCheck<'_> {
             }
             thread::sleep(POLL_INTERVAL);
         }
+    }
+
+    /// Gives a failover that has begun during the plan the time to end. `check` reports one that
+    /// does not.
+    pub(super) fn wait_for_masters(&self, steps: &[Step], timeout: Duration) -> anyhow::Result<()> {
+        let deadline = Instant::now() + timeout;
+        while refuse_loss_of_copy(&self.sentinels.any_report(self.access)?, steps).is_err()
+            && Instant::now() < deadline
+        {
+            stop::check()?;
+            thread::sleep(POLL_INTERVAL);
+        }
+        Ok(())
     }
 
     /// Without sentinels, nothing is known about failover and nothing is refused.
