@@ -400,10 +400,13 @@ def test_a_node_leaves_sentinels_that_are_gone(watch, start_node):
     eventually(lambda: replica.call("SLOTWARD", "RELEASE", HOST, master.port), "the replica to leave")
     eventually(lambda: follows(replica, master), "the replica to follow it")
     master.call("SET", "still", "here")
+    # A master that returns without its data would refuse a replica that has the key.
+    master.call("SAVE")
     for node in (replica, master):
         node.kill()
         node.start()
     eventually(lambda: follows(replica, master), "the replica to follow it after a restart")
     assert master.call("SET", "it", "serves")
+    eventually(lambda: replica.call("MGET", "still", "it") == ["here", "serves"], "the replica to have both keys")
     with pytest.raises(redis.ResponseError, match="not managed by sentinels"):
         master.call("SLOTWARD", "RELEASE", "NO", "ONE")
