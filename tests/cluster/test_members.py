@@ -134,6 +134,16 @@ def test_nodes_are_replaced_alive_or_dead_while_another_is_down(start):
     eventually(lambda: second.call("FLUSHALL") and second.call("DBSIZE") == 0, "the removed node to answer")
 
 
+def test_a_node_with_priority_0_replaces_only_a_replica_that_is_not_needed_for_failover(start):
+    cluster = start(masters=1, sentinels=1)
+    master, replica = cluster.nodes
+    first, second = (new_node(cluster, "--replica-priority", 0) for _ in range(2))
+    assert "would not survive" in change(master, "replace", replica.address, first.address, status=1)
+    change(master, "add", first.address)
+    change(master, "replace", first.address, second.address)
+    assert set(members(master)) == {master.address, replica.address, second.address}
+
+
 def test_a_replacement_outlasts_a_master_that_stalls_after_the_sync(start):
     cluster = start(masters=1)
     master, old = cluster.nodes

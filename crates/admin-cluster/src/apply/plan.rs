@@ -379,7 +379,7 @@ impl Planner<'_> {
         // A new shard gets its replicas before its slots.
         let mut replicas =
             self.listed(&shards[to]).into_iter().filter(|node| node.role == "replica");
-        if let Some(node) = replicas.find(|node| shards[to].slots.is_empty() && !node.is_in_sync())
+        if let Some(node) = replicas.find(|node| shards[to].slots.is_empty() && !node.has_synced())
         {
             return Some(Action::Wait(format!("{} is not in sync yet", node.address)));
         }

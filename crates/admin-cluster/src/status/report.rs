@@ -227,6 +227,12 @@ impl NodeReport {
             && (self.role == "master" || self.link.as_deref() == Some("up"))
     }
 
+    /// Whether a wait for its sync is over. A replica with priority 0 never joins the in-sync set.
+    pub(crate) fn has_synced(&self) -> bool {
+        self.is_in_sync()
+            || (self.priority == Some(0) && self.is_online() && self.link.as_deref() == Some("up"))
+    }
+
     /// Whether the node is a replica to which its master can hand over.
     pub(crate) fn can_take_over(&self) -> bool {
         self.fitness() == Fitness::Promotable && !self.dns_stale && self.disk_fault().is_none()

@@ -46,11 +46,11 @@ impl Executor<'_> {
         assigned.chain(unassigned.map(|node| line(node, node, &[]))).collect()
     }
 
-    /// Waits until the node is in its shard's in-sync set.
+    /// Waits until the node has synced with its master.
     pub(super) fn sync(&self, node: &str) -> anyhow::Result<()> {
         let is_done = |lines: &[NodeLine]| {
             let id = &self.find(lines, node)?.id;
-            Ok(self.report()?.node(id).is_some_and(NodeReport::is_in_sync))
+            Ok(self.report()?.node(id).is_some_and(NodeReport::has_synced))
         };
         let nodes = |lines: &[NodeLine]| with_master(lines, node);
         self.retry_until(&self.wait(format!("{node} to be in sync"), &nodes), is_done, |_| Ok(()))
