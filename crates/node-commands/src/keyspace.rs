@@ -144,7 +144,12 @@ fn dbsize(call: &mut NodeCall<'_>) -> CommandResult {
 
 /// The first slot at or after `from` with visible keys in `db`.
 pub(super) fn next_visible_slot(node: &Node, db: DbIndex, from: Slot) -> Option<Slot> {
-    node.cluster.moves.next_visible_slot(node.keyspace, db, from)
+    let mut next = node.keyspace.next_used_slot(db, from);
+    while let Some(slot) = next.filter(|slot| node.hides_slot(*slot)) {
+        let after = Slot::new(u64::from(slot.get()) + 1).ok()?;
+        next = node.keyspace.next_used_slot(db, after);
+    }
+    next
 }
 
 fn keys<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {

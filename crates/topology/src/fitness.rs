@@ -3,7 +3,7 @@
 
 use slotward_types::NodeId;
 
-use crate::topology::{Health, Liveness, Topology};
+use crate::topology::{Health, Liveness, Shard, Topology};
 
 /// What a node can be used for now.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -124,6 +124,18 @@ impl Topology {
             is_detached: health.detached,
             is_empty: health.empty,
         })
+    }
+
+    /// Whether clients may be told to read from this replica. One that is out of sync and cut off
+    /// from a running master may have restarted, and then answers no read until it has synced.
+    pub fn offers_replica(&self, health: &Health, id: NodeId) -> bool {
+        let is_left_behind = |shard: &Shard| {
+            let in_sync = &shard.in_sync.members;
+            health.of(id).detached
+                && health.of(shard.master.node).liveness == Liveness::Online
+                && self.nodes.get(&id).is_none_or(|node| !in_sync.contains(&node.member()))
+        };
+        self.fitness(health, id).has_data() && !self.shard_of(id).is_some_and(is_left_behind)
     }
 }
 

@@ -46,8 +46,8 @@ impl<'a> TopologyView<'a> {
         self.health.of(node.id).liveness == Liveness::Failed
     }
 
-    fn has_data(&self, node: &Node) -> bool {
-        self.topology.fitness(self.health, node.id).has_data()
+    fn offers(&self, replica: &Node) -> bool {
+        self.topology.offers_replica(self.health, replica.id)
     }
 }
 
@@ -62,7 +62,7 @@ pub fn slots(view: &TopologyView<'_>, reply: &mut Reply) {
     reply.array(ranges.len());
     for ((start, end), shard) in ranges {
         let mut members = view.members(shard);
-        members.retain(|node| node.id == shard.master.node || view.has_data(node));
+        members.retain(|node| node.id == shard.master.node || view.offers(node));
         reply.array(2 + members.len());
         reply.integer(i64::from(start));
         reply.integer(i64::from(end));
@@ -134,10 +134,10 @@ fn shard_entry(
         reply.bulk(b"id");
         reply.bulk(node.id.to_string().as_bytes());
         reply.bulk(b"port");
-        reply.integer(i64::from(client.port(node)));
+        reply.integer(i64::from(node.client_port(false)));
         if node.tls_port != 0 {
             reply.bulk(b"tls-port");
-            reply.integer(i64::from(node.tls_port));
+            reply.integer(i64::from(node.client_port(true)));
         }
         reply.bulk(b"ip");
         reply.bulk(client.ip(node).as_bytes());
@@ -154,7 +154,7 @@ fn shard_entry(
         reply.bulk(b"health");
         reply.bulk(if view.has_failed(node) {
             b"fail".as_slice()
-        } else if index > 0 && !view.has_data(node) {
+        } else if index > 0 && !view.offers(node) {
             b"loading"
         } else {
             b"online"

@@ -76,8 +76,8 @@ impl SlotMap {
         }
     }
 
-    /// Marks this node's promotion as incomplete: it neither serves its slots nor redirects clients
-    /// to itself.
+    /// Marks this node's promotion as incomplete: it serves only what a replica would, and redirects
+    /// no client to itself.
     #[must_use]
     pub fn with_pending_promotion(mut self) -> Self {
         self.pending_master_of = std::mem::replace(&mut self.master_of, NO_SHARD);
@@ -102,7 +102,8 @@ impl SlotMap {
         if full_coverage && !self.has_full_coverage {
             return Route::Down(ClusterDown::State);
         }
-        if owner == self.master_of || (replica_reads && owner == self.replica_of) {
+        let is_copy = owner == self.replica_of || owner == self.pending_master_of;
+        if owner == self.master_of || (replica_reads && is_copy) {
             return Route::Serve;
         }
         if owner == self.pending_master_of {

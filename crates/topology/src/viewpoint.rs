@@ -49,6 +49,17 @@ pub struct Viewpoint {
     pub endpoint_type: EndpointType,
 }
 
+impl Node {
+    /// The port for clients with or without TLS. A node with only one kind of port gives that one.
+    pub(crate) fn client_port(&self, over_tls: bool) -> u16 {
+        let plain = [self.for_clients.port, self.port];
+        let tls = [self.for_clients.tls_port, self.tls_port];
+        let is_tls_only = self.port == self.tls_port && self.for_clients.port == 0;
+        let ports = if over_tls || is_tls_only { [tls, plain] } else { [plain, [0; 2]] };
+        ports.into_iter().flatten().find(|port| *port != 0).unwrap_or(self.port)
+    }
+}
+
 impl Viewpoint {
     /// The node's address.
     pub fn ip<'a>(&'a self, node: &'a Node) -> &'a str {
@@ -63,10 +74,7 @@ impl Viewpoint {
 
     /// The node's port. TLS clients get the TLS port if there is one.
     pub fn port(&self, node: &Node) -> u16 {
-        let plain = [node.for_clients.port, node.port];
-        let tls = [node.for_clients.tls_port, node.tls_port];
-        let ports = if self.over_tls { [tls, plain] } else { [plain, [0; 2]] };
-        ports.into_iter().flatten().find(|port| *port != 0).unwrap_or(node.port)
+        node.client_port(self.over_tls)
     }
 
     /// The host part of a `MOVED` reply. The `host` override takes precedence.

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
-use slotward_topology::{SlotMap, SlotMarker, SlotRanges};
+use slotward_topology::{ShardId, SlotMap, SlotMarker, SlotRanges};
 use slotward_types::{Millis, Slot};
 
 /// State that a replica needs to serve reads during slot moves.
@@ -14,16 +14,18 @@ pub struct ReplicaSlots {
     last_contact: AtomicU64,
     /// The topology version of the master's latest marker.
     marker_version: AtomicU64,
+    /// The time at which the shard last gained slots.
+    gained_at: AtomicU64,
 }
 
 #[derive(Debug, Default)]
 struct Slots {
+    shard: Option<ShardId>,
     owned: SlotRanges,
     /// The shard's slots according to the master's latest marker.
     marked: SlotRanges,
-    /// Slots that the shard gained recently, and the time of the latest gain.
+    /// Slots that the shard gained recently.
     gained: SlotRanges,
-    gained_at: Millis,
 }
 
 impl ReplicaSlots {
@@ -32,21 +34,36 @@ impl ReplicaSlots {
         self.last_contact.store(now.0, Ordering::Relaxed);
     }
 
-    /// Updates the shard's slots. `age` is the replica's current staleness. Returns whether the
-    /// shard has gained any.
-    pub fn on_topology(&self, now: Millis, age: Millis, owned: &SlotRanges) -> bool {
+    /// Updates the shard's slots. The replica's data are current as of `fresh_as_of`. Returns whether
+    /// this node has any new slots.
+    pub fn on_topology(
+        &self,
+        now: Millis,
+        fresh_as_of: Millis,
+        shard: ShardId,
+        owned: &SlotRanges,
+    ) -> bool {
         let mut slots = self.slots.lock();
         let mut gained = owned.clone();
         gained.remove(&std::mem::replace(&mut slots.owned, owned.clone()));
         let has_gained = !gained.is_empty();
-        if has_gained {
-            if age > now.since(slots.gained_at) {
+        if slots.shard.replace(shard) != Some(shard) {
+            // The slots of a new shard come with its first sync.
+            slots.gained = SlotRanges::new();
+        } else if has_gained {
+            if fresh_as_of.0 < self.gained_at.swap(now.0, Ordering::Release) {
                 gained.extend(&slots.gained);
             }
             slots.gained = gained;
-            slots.gained_at = now;
         }
         has_gained
+    }
+
+    /// Whether the shard has gained the slot since `fresh_as_of`, so that the replica may have only a
+    /// part of its keys.
+    pub fn is_arriving(&self, fresh_as_of: Millis, slot: Slot) -> bool {
+        fresh_as_of.0 < self.gained_at.load(Ordering::Acquire)
+            && self.slots.lock().gained.contains(slot)
     }
 
     /// Records a marker from the replication stream.
@@ -62,23 +79,14 @@ impl ReplicaSlots {
             && !self.slots.lock().marked.contains(slot)
     }
 
-    /// Whether a slot move may have made this slot staler than `limit`, even though the replication
-    /// lag is only `age`.
-    pub fn may_lack_keys(
-        &self,
-        now: Millis,
-        (age, limit): (Millis, Millis),
-        map: &SlotMap,
-        slot: Slot,
-    ) -> bool {
+    /// Whether a slot move may have made this slot staler than `limit`, whatever the replication lag.
+    pub fn may_lack_keys(&self, now: Millis, limit: Millis, map: &SlotMap, slot: Slot) -> bool {
         let topology = map.topology();
         let shard = map.me().and_then(|me| topology.shard_of(me));
         let is_migrating =
             shard.is_some_and(|shard| topology.moves.open.contains_key(&(shard.id, slot.get())));
         let since_contact = now.since(Millis(self.last_contact.load(Ordering::Relaxed)));
-        let slots = self.slots.lock();
-        let is_newly_gained = age > now.since(slots.gained_at) && slots.gained.contains(slot);
-        is_migrating || is_newly_gained || since_contact > limit.max(topology.timing.down_after)
+        is_migrating || since_contact > limit.max(topology.timing.down_after)
     }
 }
 
@@ -89,14 +97,14 @@ mod tests {
     #[test]
     fn a_new_slot_waits_for_newer_data_and_all_need_a_current_topology() {
         let (slots, map) = (ReplicaSlots::default(), SlotMap::new(Default::default(), None));
-        let lacks = |now, age| {
-            slots.may_lack_keys(Millis(now), (Millis(age), Millis(8000)), &map, Slot::ZERO)
-        };
+        slots.on_topology(Millis(5000), Millis(0), ShardId(1), &SlotRanges::new());
+        slots.on_topology(Millis(10_000), Millis(9900), ShardId(1), &SlotRanges::full());
+        assert!(slots.is_arriving(Millis(9900), Slot::ZERO), "the data are from before it came");
+        assert!(!slots.is_arriving(Millis(10_100), Slot::ZERO));
         slots.on_sentinel_contact(Millis(10_000));
-        slots.on_topology(Millis(10_000), Millis(0), &SlotRanges::full());
-        assert!(lacks(11_000, 1500), "the data are from before the slot came");
-        assert!(!lacks(11_000, 500));
-        assert!(lacks(19_000, 0), "the slot may have left");
+        let lacks = |now| slots.may_lack_keys(Millis(now), Millis(8000), &map, Slot::ZERO);
+        assert!(!lacks(11_000));
+        assert!(lacks(19_000), "the slot may have left");
     }
 
     #[test]

@@ -75,7 +75,8 @@ pub(crate) fn publish(node: &Node, map: &Arc<SlotMap>) {
     if let Some(shard) = shard {
         let has_gained = node.cluster.moves.replica_slots.on_topology(
             clock::boot_now(),
-            node.replication.staleness(),
+            node.replication.link.fresh_as_of(),
+            shard.id,
             &shard.slots,
         );
         // The master has saved the moved keys before the commit, but its disk may not survive it.

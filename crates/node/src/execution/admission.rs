@@ -61,6 +61,10 @@ pub struct Admission {
     is_loading: bool,
     /// A full sync has dropped the data. Commands that need none still run.
     is_data_dropped: bool,
+    /// This replica has yet to receive its master's data.
+    pub(crate) awaits_data: bool,
+    /// Whether the data come from a stream, whose unordered batches readers must not see.
+    pub(super) applies_stream: bool,
     /// Whether commands that allocate must first enforce `maxmemory`.
     pub(crate) limits_memory: bool,
     /// Thresholds above which a command is inspected, e.g. for the slow log.
@@ -80,6 +84,7 @@ const STUCK_MASTER: &str =
 const NO_REPLICAS: &str = "NOREPLICAS Not enough good replicas to write.";
 /// The error reply while the data set is being loaded.
 pub const LOADING: &str = "LOADING Redis is loading the dataset in memory";
+const AWAITS_DATA: &str = "LOADING This replica has yet to receive its master's data";
 /// The error reply for writes while snapshots are failing.
 pub const MISCONF: &str = "MISCONF Redis is configured to save RDB snapshots, but it's currently unable to persist to disk. \
     Commands that may modify the data set are disabled, because this instance is configured to report errors \
@@ -170,6 +175,8 @@ impl Admission {
             region_refusal,
             is_stale,
             is_loading,
+            awaits_data: node.awaits_data(role),
+            applies_stream: !role.is_master() || gate.mode() == Mode::Follower,
             is_data_dropped: is_loading && node.persistence.loading.is_data_dropped(),
             log_thresholds: Cell::new(node.observe.thresholds(live.log_thresholds)),
             live,
@@ -189,6 +196,8 @@ impl Admission {
             busy_error: None,
             is_stale: false,
             is_loading: false,
+            awaits_data: false,
+            applies_stream: false,
             limits_memory: false,
             ..Admission::new(node)
         }
@@ -221,6 +230,13 @@ impl Admission {
         (self.is_stale && !flags.contains(Flags::STALE))
             .then_some(STALE)
             .or(self.region_refusal.filter(|_| flags.contains(Flags::READ)))
+            .or_else(|| self.missing_data_refusal(flags))
+    }
+
+    /// The error reply for a read of data that this replica does not have yet.
+    #[inline]
+    pub(super) fn missing_data_refusal(&self, flags: Flags) -> Option<&'static str> {
+        (self.awaits_data && flags.contains(Flags::READ)).then_some(AWAITS_DATA)
     }
 
     /// Refuses reads if this replica or follower may exceed the client's staleness limit.
@@ -285,7 +301,7 @@ impl Admission {
     #[inline]
     pub(super) fn refusal(&self, flags: Flags) -> Option<&'static str> {
         if !flags.contains(Flags::WRITE) {
-            self.read_refusal
+            self.read_refusal.or_else(|| self.missing_data_refusal(flags))
         } else if !self.records_changes || self.write_refusal.is_some() {
             self.write_refusal
         } else if flags.contains(Flags::UNMERGEABLE) {

@@ -72,6 +72,8 @@ pub enum Wait {
     Barrier,
     /// The command would have to copy a large value that a snapshot still needs.
     Snapshot(SnapshotRef),
+    /// The command would see a part of a replicated batch that is applied out of order.
+    Order,
     /// The command needs offloaded values.
     Load,
     /// The command would allocate while offloading is behind.

@@ -36,6 +36,7 @@ pub(crate) mod renamed;
 pub mod replayed;
 pub mod replica_expiry;
 pub mod replica_lag;
+mod replica_reads;
 pub mod replicaof;
 mod replies;
 pub mod reserved;

@@ -128,6 +128,10 @@ pub(crate) async fn wait(
             snapshot_refs::wait(&batch.worker.node, reference, || false).await;
             batch.refresh_admission().map(|()| false)
         }
+        Wait::Order => {
+            batch.worker.node.replication.read_order.wait().await;
+            batch.refresh_admission().map(|()| false)
+        }
         Wait::Load => batch.wait_for_values(stream, buffer, index).await,
         Wait::FreeMemory => batch.wait_for_memory(stream).await.map(|()| false),
         Wait::Exec => {

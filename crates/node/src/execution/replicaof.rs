@@ -114,6 +114,7 @@ pub async fn become_master(node: &Node) {
         // The reverse order: writes are logged, under a new replication ID, before any is accepted.
         node.replication.end_following(node).await;
         node.role.set_role(true, NO_EPOCH);
+        node.replication.was_current.store(false, Ordering::Relaxed);
         tracing::info!("this server is a master now");
     }
 }

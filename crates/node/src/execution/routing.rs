@@ -44,15 +44,16 @@ impl ExecutionContext<'_> {
         }
     }
 
-    /// Whether a slot move has deleted the slot's keys on this replica, or may hide some from a
-    /// client that has limited the staleness of its reads.
+    /// Whether this replica lacks the slot's keys, or a slot move may hide some from a client that
+    /// has limited the staleness of its reads.
     fn may_lack_keys(&self, map: &SlotMap, slot: Slot) -> bool {
         let slots = &self.node.cluster.moves.replica_slots;
-        slots.has_left(map, slot)
-            || self.conn.staleness_max.is_some_and(|limit| {
-                let age = self.node.replication.staleness();
-                slots.may_lack_keys(clock::boot_now(), (age, limit), map, slot)
-            })
+        self.admission.awaits_data
+            || self.node.replica_lacks_slot(map, slot)
+            || self
+                .conn
+                .staleness_max
+                .is_some_and(|limit| slots.may_lack_keys(clock::boot_now(), limit, map, slot))
     }
 
     /// Whether the connection belongs to a `MIGRATE` with a stale fencing token.

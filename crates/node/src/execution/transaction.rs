@@ -119,6 +119,8 @@ enum Attempt {
     Retry,
     /// Nothing has run: a pause is in effect. The flag is that of [`Wait::Pause`].
     Paused(bool),
+    /// Nothing has run: see [`Wait::Order`].
+    Unordered,
     /// Nothing has run: a check has made it wait, or earlier replies must be sent first.
     AdmitAgain,
 }
@@ -192,6 +194,7 @@ async fn exec_queued(
         match attempt {
             Attempt::Done | Attempt::AdmitAgain => return Ok(attempt),
             Attempt::Retry => {}
+            Attempt::Unordered => node.replication.read_order.wait().await,
             Attempt::Paused(writes) => {
                 // A handover waits for these replies, so they must not wait for the end of its pause.
                 // After an abandoned attempt, the transaction cannot be admitted again.
@@ -213,6 +216,7 @@ fn stop_transaction(batch: &mut Batch<'_>, stop: Stop) -> Attempt {
     let (check, text) = match stop {
         Stop::Reject(check, text) => (check, text),
         Stop::Wait(Wait::Pause { may_write }) => return Attempt::Paused(may_write),
+        Stop::Wait(Wait::Order) => return Attempt::Unordered,
         Stop::Wait(_) => return Attempt::AdmitAgain,
         Stop::Readmit => return Attempt::Retry,
     };

@@ -250,6 +250,7 @@ impl Follower {
             backlog_at: None,
         };
         self.has_followed.set(true);
+        self.node.replication.was_current.store(true, Ordering::Relaxed);
         self.link().set_phase(LinkPhase::Up);
         *self.link().refusal.lock() = None;
         *self.link().error.lock() = None;

@@ -133,6 +133,7 @@ impl Replication {
         let identity = Member { node: identity.node, incarnation: identity.incarnation, epoch };
         *self.identity.lock() = Some(identity);
         self.promote(node).await;
+        self.was_current.store(true, Ordering::Relaxed);
         // Other members may lack the existing data.
         let end = self.offset();
         self.slot_offsets.get_or_init(|| SlotOffsets::new(end)).record(None, end);
@@ -161,6 +162,7 @@ impl Replication {
     pub(crate) async fn leave_shard(&self, node: &Node) {
         *self.identity.lock() = None;
         self.end_following(node).await;
+        self.was_current.store(false, Ordering::Relaxed);
         self.replicas.disconnect_all();
     }
 

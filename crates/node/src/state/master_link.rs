@@ -188,9 +188,14 @@ impl MasterLink {
         self.fresh_as_of.load(Ordering::Relaxed) != NEVER_FRESH
     }
 
+    /// The monotonic time as of which the data are known to be current.
+    pub(crate) fn fresh_as_of(&self) -> Millis {
+        Millis(self.fresh_as_of.load(Ordering::Relaxed))
+    }
+
     /// Upper bound on the age of the local data.
     pub(crate) fn staleness(&self) -> Millis {
-        clock::boot_now().since(Millis(self.fresh_as_of.load(Ordering::Relaxed)))
+        clock::boot_now().since(self.fresh_as_of())
     }
 
     /// Seconds since the link went down.

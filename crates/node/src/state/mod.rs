@@ -10,5 +10,6 @@ pub(crate) mod log_timestamps;
 pub(crate) mod master_link;
 pub mod moves;
 pub mod open_slots;
+pub(crate) mod read_order;
 pub mod replicas;
 pub mod replication;

@@ -7,7 +7,6 @@ use std::time::Instant;
 
 use parking_lot::Mutex;
 use slotward_failover::{MoveEvent, Piece, StageKey};
-use slotward_keyspace::{DbIndex, Keyspace};
 use slotward_node_base::services::fencing::Fencing;
 use slotward_node_base::services::move_reports::Reports;
 use slotward_node_base::services::replica_slots::ReplicaSlots;
@@ -155,15 +154,5 @@ impl Moves {
         unserved.to_clear.contains(slot)
             || unserved.to_save.contains(slot)
             || unserved.staged.values().any(|slots| slots.contains(slot))
-    }
-
-    /// The first slot at or after `from` with visible keys in `db`.
-    pub fn next_visible_slot(&self, keyspace: &Keyspace, db: DbIndex, from: Slot) -> Option<Slot> {
-        let mut next = keyspace.next_used_slot(db, from);
-        while let Some(slot) = next.filter(|slot| self.hides(*slot)) {
-            let after = Slot::new(u64::from(slot.get()) + 1).ok()?;
-            next = keyspace.next_used_slot(db, after);
-        }
-        next
     }
 }

@@ -24,6 +24,7 @@ use super::full_syncs::FullSyncs;
 use super::handover::Handover;
 use super::log_timestamps::LogTimestamps;
 use super::master_link::{LinkPhase, MasterLink};
+use super::read_order::ReadOrder;
 use super::replicas::Replicas;
 
 /// The epoch of a node without sentinels, and of data that belongs to no epoch of its shard.
@@ -42,6 +43,10 @@ pub struct Replication {
     pub(crate) is_unverified: AtomicBool,
     /// Whether this master persists its data but has started without files, and has had no replica.
     pub(crate) lacks_files: AtomicBool,
+    /// Whether the data have been those of this node's master, or its own as a shard's master, since
+    /// the node started or last stood alone.
+    pub(crate) was_current: AtomicBool,
+    pub(crate) read_order: Arc<ReadOrder>,
     /// The connected replicas.
     pub replicas: Replicas,
     /// The progress of the full syncs, slot moves and other copies that this node sends.
@@ -118,6 +123,8 @@ impl Replication {
             following: AtomicBool::new(false),
             is_unverified: AtomicBool::new(false),
             lacks_files: AtomicBool::new(false),
+            was_current: AtomicBool::new(false),
+            read_order: Arc::default(),
             log,
             replicas: Replicas::default(),
             copies: Copies::default(),

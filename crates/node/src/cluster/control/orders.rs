@@ -162,8 +162,12 @@ impl DataPlaneControl {
         if epoch > Epoch(0) {
             self.was_master.set(master);
         }
+        let was_master = self.node.role.load().is_master();
         self.node.role.set_role(master, epoch);
-        blocking::on_role_changed(&self.node);
+        // A replica's blocked readers go on waiting under its new master.
+        if was_master {
+            blocking::on_role_changed(&self.node);
+        }
         self.node.in_sync.tick();
         self.republish();
         self.set_lease(self.lease.get());

@@ -1,8 +1,9 @@
 //! Applies a stream in batches, on several threads if it is far enough behind to need them.
 //!
 //! The stream's own thread parses the next batch while workers apply the last one. Threads claim
-//! [lanes](super::schedule) as they become free, so a busy worker delays nothing. Each unit is
-//! atomic, but clients may see units of different slots out of order.
+//! [lanes](super::schedule) as they become free, so a busy worker delays nothing. Units of
+//! different slots then run out of order, so this is done only while no client
+//! [reads](crate::state::read_order).
 //!
 //! **Invariant:** no barrier action runs between a batch's first command and its `on_applied`
 //! callback, so whole-keyspace operations see data consistent with the log.
@@ -23,6 +24,7 @@ use super::unit_batch::{MayAddRules, UnitBatch};
 use super::{Applier, ApplyError, Failure, OnHang, Prepared, read_ahead};
 use crate::execution::worker::Worker;
 use crate::node::Node;
+use crate::state::read_order::UnorderedBatch;
 
 /// A batch is full at this many units or arguments: about a millisecond of work.
 const UNITS_MAX: usize = 2048;
@@ -52,7 +54,7 @@ impl<F: FnMut(&UnitBatch, &[Failure])> OnApplied for F {}
 /// unit in any other way, and before dropping it.
 pub struct BatchApplier {
     worker: Rc<Worker>,
-    /// Whether other threads may help. That costs CPU time, and the order between slots.
+    /// Whether other threads may help. That costs CPU time.
     pub is_behind: bool,
     pub(crate) on_hang: OnHang,
     filling: UnitBatch,
@@ -140,7 +142,8 @@ impl BatchApplier {
         // A batch that must wait for more values runs in order, so that it can be interrupted.
         let may_share = self.is_behind && values.units_left == 0;
         let threads = if may_share { threads_for(&worker.node, self.filling.weight()) } else { 1 };
-        if threads == 1 {
+        let unordered = if threads > 1 { begin_unordered(&worker.node) } else { None };
+        if unordered.is_none() {
             let failures = self.apply_in_order(values).await;
             if let Some(stop) = failures.last().filter(|failure| failure.error.is_interrupted) {
                 self.filling.truncate(stop.unit);
@@ -158,7 +161,7 @@ impl BatchApplier {
         let shared = Arc::new(SharedBatch {
             batch,
             schedule,
-            progress: Mutex::default(),
+            progress: Mutex::new(Progress { unordered, ..Progress::default() }),
             on_wave_end: Notify::new(),
             _values: values,
         });
@@ -242,6 +245,15 @@ impl BatchApplier {
     }
 }
 
+/// Permission to apply a batch out of order, unless a client could notice.
+fn begin_unordered(node: &Node) -> Option<UnorderedBatch> {
+    // A suspended script reads further slots without another check.
+    if node.scripts.longest_running().is_some() {
+        return None;
+    }
+    node.replication.read_order.begin_unordered(Instant::now())
+}
+
 /// The number of threads for this much work, including the caller's.
 fn threads_for(node: &Node, weight: usize) -> usize {
     let available = (node.worker_count() + 1).min(threads::cores());
@@ -263,6 +275,8 @@ struct Progress {
     claimed: usize,
     completed: usize,
     failures: Vec<Failure>,
+    /// Dropped with the last lane: the stream's thread may be waiting for the disk by then.
+    unordered: Option<UnorderedBatch>,
 }
 
 impl SharedBatch {
@@ -310,6 +324,9 @@ impl SharedBatch {
         progress.failures.append(&mut failures);
         progress.completed += 1;
         let next_lane = progress.completed;
+        if next_lane == self.schedule.lanes.len() {
+            progress.unordered = None;
+        }
         let is_wave_end = next_lane == progress.claimed
             && self.schedule.lanes.get(next_lane).is_none_or(|next| next.wave != lane.wave);
         drop(progress);

@@ -231,8 +231,11 @@ impl ExecutionContext<'_> {
                     return Some(READ_ONLY_SCRIPT);
                 }
                 // Only the first write counts: a script that has written must not stop halfway.
-                if script.has_written || !request.writes() {
+                if script.has_written {
                     return None;
+                }
+                if !request.writes() {
+                    return admission.missing_data_refusal(flags);
                 }
             }
             Origin::Module(module, _) | Origin::ModuleKey(module) => {

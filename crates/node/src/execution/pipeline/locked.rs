@@ -67,6 +67,9 @@ impl ExecutionContext<'_> {
         request: &Request<'_>,
         locked: &mut Locked<'static>,
     ) -> Result<(), Stop> {
+        if origin.runs(Check::Order) && self.admission.applies_stream {
+            self.check_order(request)?;
+        }
         if origin.runs(Check::LargeKeys) {
             self.check_large_keys(request, locked)?;
         }
@@ -122,6 +125,17 @@ impl ExecutionContext<'_> {
                 self.check_script_effects(request.flags)
             }
         }
+    }
+
+    fn check_order(&self, request: &Request<'_>) -> Result<(), Stop> {
+        // Scripts and modules may read whatever their flags say, also in a transaction.
+        let may_read = request.flags.accesses_data()
+            || request.info.flags.contains(Flags::RUNS_QUEUE)
+            || matches!(request.info.exec, Exec::Script(_) | Exec::Module(_));
+        if may_read && !self.node.replication.read_order.admit_read() {
+            return Err(Stop::Wait(Wait::Order));
+        }
+        Ok(())
     }
 
     #[inline(always)]

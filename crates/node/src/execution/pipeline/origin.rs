@@ -42,6 +42,8 @@ pub(crate) enum Check {
     RoutingLocked,
     /// The memory that one transaction or script may use.
     Budget,
+    /// A read waits for a replicated batch that is applied out of order.
+    Order,
     /// A command on large values waits for a pending barrier action.
     LargeKeys,
     /// A write waits for a large value that a snapshot still refers to.
@@ -132,6 +134,7 @@ const RUNS_LATER: Omission = (
     &[
         Check::StillAdmitted,
         Check::RoutingLocked,
+        Check::Order,
         Check::LargeKeys,
         Check::Snapshot,
         Check::ValuesInMemory,
@@ -150,7 +153,7 @@ const CLIENT_HAS_PASSED: Omission = (
     "The client's own command has passed these",
 );
 const CALLER_HOLDS_LOCKS: Omission = (
-    &[Check::StillAdmitted, Check::LargeKeys, Check::Snapshot],
+    &[Check::StillAdmitted, Check::Order, Check::LargeKeys, Check::Snapshot],
     "The caller holds locks, and can neither give them up nor start again",
 );
 const LOCKS_ON_DEMAND: Omission = (
@@ -194,7 +197,7 @@ impl Origin<'_> {
                 (&[Arity], "The proxy has checked it to find the keys"),
                 (&[Busy, Mergeable, Barrier, RoutingUnlocked, FreeMemory, Role, Memory],
                  "The node that has the keys decides"),
-                (&[StillAdmitted, RoutingLocked, LargeKeys, Snapshot, ValuesInMemory],
+                (&[StillAdmitted, RoutingLocked, Order, LargeKeys, Snapshot, ValuesInMemory],
                  "The entry node accesses none of its own keys"),
             ]) },
 

@@ -196,6 +196,10 @@ async fn run(batch: &mut Batch<'_>, request: &DebugRequest) {
             Flow::Wait(Wait::Script(ParkReason::Suspended)) => break,
             Flow::Wait(Wait::Script(ParkReason::MultiSlotLock)) => exclusive = true,
             Flow::Wait(Wait::Pause { may_write }) => node.pause.wait(may_write).await,
+            Flow::Wait(Wait::Order) => {
+                drop(locks);
+                node.replication.read_order.wait().await;
+            }
             Flow::Wait(_) | Flow::Outdated => {}
         }
     }
