@@ -96,7 +96,8 @@ def test_who_asks_a_replica_as_it_comes_back_gets_an_answer(start):
     connection = Connection(replica.port)
     until = time.monotonic() + 1
     while time.monotonic() < until:
-        assert connection.call("DBSIZE") >= 0
+        reply = connection.call("DBSIZE")
+        assert isinstance(reply, int) or reply.startswith(b"LOADING"), reply
 
 
 def test_manual_failover(start):

@@ -143,7 +143,7 @@ def test_an_encrypted_master_serves_no_replica_without_a_key(start_node, tmp_pat
     master.call("SET", "secret", 1)
     replica = start_node("--replicaof", HOST, master.port)
     wait_link_error(replica, "does not encrypt")
-    assert replica.call("DBSIZE") == 0
+    assert not replica.info("keyspace")
     with contextlib.closing(resp.Connection(master.port)) as other_program:
         assert b"does not encrypt" in bytes(other_program.call("SYNC"))
     keys.write(*keys.lines, PLAINTEXT)
