@@ -88,6 +88,8 @@ def test_the_first_files_work_after_the_monitored_master_was_replaced(group, fou
 def test_a_rebuild_saves_the_keys_of_an_empty_master_that_was_adopted_meanwhile(group):
     master, replica, three = group
     run("cluster", "failover", replica.address, "--cluster", master.address)
+    # The role then returns at the stop, so the lost master's address is the one that the empty node takes.
+    eventually(lambda: replica.info("replication")["slotward_in_sync_replicas"] == 1, "the old master to be in sync")
     replica.stop()
     for process in [master, *three.sentinels]:
         wipe(process)

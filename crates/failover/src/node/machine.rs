@@ -285,6 +285,18 @@ impl NodeMachine {
         (self.desired.shard, self.history_epoch)
     }
 
+    /// Declares that the node's data have nothing in common with its shard's, although the numbers
+    /// match. It then counts as empty until it has synced. Returns `false` on a master, whose data
+    /// are the shard's.
+    pub fn disown_data(&mut self) -> bool {
+        let is_disowned = !matches!(self.role_state, RoleState::Master(_));
+        if is_disowned {
+            self.history_epoch = Epoch(0);
+            self.heartbeat_due = true;
+        }
+        is_disowned
+    }
+
     /// The current role.
     pub fn role(&self) -> NodeRole {
         match &self.role_state {

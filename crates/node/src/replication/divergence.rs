@@ -1,7 +1,6 @@
 //! Saves the divergent data that a full sync would destroy.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use slotward_regions::{Regions, Resync};
 use slotward_replication::{Resume, StreamLimits, StreamParser};
@@ -59,7 +58,6 @@ pub(super) async fn save(node: &Arc<Node>, master: Resume) -> anyhow::Result<()>
     if has_keys {
         rollback::save_data_set(node, &label).await?;
     }
-    node.replication.has_unrelated_data.store(false, Ordering::Relaxed);
     Ok(())
 }
 
@@ -105,9 +103,6 @@ fn was_follower(node: &Node) -> bool {
 fn divergence(node: &Node, local: Resume, master: Resume) -> Divergence {
     if local.id == master.id && local.next <= master.next {
         return Divergence::None;
-    }
-    if node.replication.has_unrelated_data.load(Ordering::Relaxed) {
-        return Divergence::Whole;
     }
     let map = node.cluster.slot_map.load();
     let shard_epoch = node.replication.shard_epoch().filter(|(_, epoch)| *epoch > NO_EPOCH);

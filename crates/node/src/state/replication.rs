@@ -55,8 +55,6 @@ pub struct Replication {
     pub(crate) spool_memory_bytes: Arc<AtomicU64>,
     pub(crate) full_syncs: FullSyncs,
     pub(crate) link: MasterLink,
-    /// Whether the data is from a shard that a rebuilt log does not know, until it is saved.
-    pub(crate) has_unrelated_data: AtomicBool,
     pub(crate) handover: Handover,
     /// Held while `REPLICAOF` changes role and link, which takes several steps.
     pub(crate) role_change_lock: tokio::sync::Mutex<()>,
@@ -131,7 +129,6 @@ impl Replication {
             spool_memory_bytes: Arc::default(),
             full_syncs: FullSyncs::default(),
             link: MasterLink::default(),
-            has_unrelated_data: AtomicBool::new(false),
             handover: Handover::default(),
             role_change_lock: tokio::sync::Mutex::default(),
             identity: Mutex::new(None),

@@ -34,7 +34,7 @@ impl Agent {
 
     /// Sentinels that have lost their log number shards and epochs anew. If the old log is then
     /// rebuilt, equal numbers do not mean that the node's data has anything in common with the shard's.
-    pub(super) fn note_unrelated_data(&self, previous: &Topology, topology: &Topology) {
+    pub(super) fn note_unrelated_data(&mut self, previous: &Topology, topology: &Topology) {
         let is_rebuilt = topology.version / GENERATION_STEP > previous.version / GENERATION_STEP;
         let Some(old) = previous.shard_of(self.myself.member.node).filter(|_| is_rebuilt) else {
             return;
@@ -43,8 +43,10 @@ impl Agent {
             let mut masters = shard.takeovers.iter().map(|it| it.from).chain([shard.master]);
             masters.any(|master| master.node == old.master.node)
         });
-        if !knows_master {
-            self.node.replication.has_unrelated_data.store(true, Ordering::Relaxed);
+        if !knows_master && self.machine.disown_data() {
+            // Without an epoch, the next sync saves all keys to a rollback file.
+            self.node.replication.set_shard_epoch(None);
+            self.node.replication.was_current.store(false, Ordering::Relaxed);
         }
     }
 
