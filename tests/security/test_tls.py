@@ -59,7 +59,7 @@ def test_clients_show_certificates_as_the_settings_want_it(start, authority):
         assert refused(redis.Redis(HOST, server.port, **foreign)) == refuses_foreign, wanted
     arguments = ["-p", server.port, "--tls", "--cacert", authority.trusted]
     assert redis_cli(*arguments, "ECHO", "hello") == "hello\n"
-    # As Redis's own script for certificates makes them: of version 1, which webpki does not take.
+    # As Redis's own script for certificates makes them: of version 1.
     server.client().config_set("tls-auth-clients", "yes")
     for version, key in [("old", "ec"), ("old-rsa", "rsa:2048")]:
         old = authority.client_options(version, extensions=None, key=key)

@@ -1,13 +1,15 @@
-//! What webpki does not offer for X.509 certificates: reading their names, and verifying version 1
-//! certificates, which it rejects.
+//! Reads the names, times and key of a certificate, including those that webpki cannot parse.
+
+use std::net::IpAddr;
 
 use rustls::pki_types::{AlgorithmIdentifier, SignatureVerificationAlgorithm, UnixTime};
 use x509_parser::asn1_rs::{Any, BitString, FromDer, Oid, Sequence, Tag};
 use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::GeneralName;
-use x509_parser::oid_registry::OID_X509_COMMON_NAME;
+use x509_parser::oid_registry::{OID_HASH_SHA1, OID_PKCS1_RSASSAPSS, OID_X509_COMMON_NAME};
+use x509_parser::signature_algorithm::SignatureAlgorithm;
 use x509_parser::time::ASN1Time;
-use x509_parser::x509::{self, X509Name, X509Version};
+use x509_parser::x509::{self, X509Name};
 
 /// The tag of a URI among the alternative names (RFC 5280, 4.2.1.6).
 const URI_TAG: Tag = Tag(6);
@@ -25,9 +27,9 @@ impl<'a> Certificate<'a> {
         is_consistent.then_some(Certificate(parsed))
     }
 
-    /// Whether this is an X.509 v1 certificate, which has no extensions.
-    pub(crate) fn is_version_1(&self) -> bool {
-        self.0.version() == X509Version::V1 && self.0.extensions().is_empty()
+    /// The subject, as a complete DER element.
+    pub(crate) fn subject(&self) -> &[u8] {
+        self.0.subject().as_raw()
     }
 
     /// The `SubjectPublicKeyInfo`, as a complete DER element.
@@ -75,6 +77,25 @@ impl<'a> Certificate<'a> {
         }
     }
 
+    /// The host names among the subject's alternative names.
+    pub(crate) fn dns_names(&self) -> Vec<String> {
+        let dns_name = |name: &GeneralName<'_>| match name {
+            GeneralName::DNSName(name) => Some((*name).to_owned()),
+            _ => None,
+        };
+        self.alternative_names().unwrap_or_default().iter().filter_map(dns_name).collect()
+    }
+
+    /// The IP addresses among the subject's alternative names.
+    pub(crate) fn ip_addresses(&self) -> Vec<IpAddr> {
+        let address = |name: &GeneralName<'_>| {
+            let GeneralName::IPAddress(bytes) = *name else { return None };
+            let v4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
+            v4.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()
+        };
+        self.alternative_names().unwrap_or_default().iter().filter_map(address).collect()
+    }
+
     fn alternative_names(&self) -> Option<&[GeneralName<'a>]> {
         let extension = self.0.subject_alternative_name().ok()??;
         Some(&extension.value.general_names)
@@ -91,19 +112,13 @@ impl<'a> Certificate<'a> {
         self.0.issuer().as_raw() == issuer.0.subject().as_raw()
     }
 
-    /// Whether the issuer name matches and the signature verifies with the key of `issuer`.
-    pub(crate) fn is_issued_by(
-        &self,
-        issuer: &Certificate<'_>,
-        algorithms: &[&dyn SignatureVerificationAlgorithm],
-    ) -> bool {
-        let Some(signature) = whole_bytes(&self.0.signature_value) else { return false };
-        let signed = self.0.tbs_certificate.as_ref();
-        self.has_issuer_name(issuer)
-            && algorithms
-                .iter()
-                .filter(|known| is_same(known.signature_alg_id(), &self.0.signature_algorithm))
-                .any(|algorithm| issuer.verify_signature(*algorithm, signed, signature))
+    /// Whether it is signed with RSA-PSS, and SHA-1 or a digest that cannot be read.
+    pub(crate) fn is_signed_with_pss_sha1(&self) -> bool {
+        match SignatureAlgorithm::try_from(&self.0.signature_algorithm) {
+            Ok(SignatureAlgorithm::RSASSA_PSS(pss)) => *pss.hash_algorithm_oid() == OID_HASH_SHA1,
+            Ok(_) => false,
+            Err(_) => self.0.signature_algorithm.algorithm == OID_PKCS1_RSASSAPSS,
+        }
     }
 
     /// Verifies a signature over `message` with this certificate's key.
@@ -164,9 +179,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_times_and_signatures_are_read() {
-        let algorithms =
-            rustls::crypto::aws_lc_rs::default_provider().signature_verification_algorithms.all;
+    fn names_and_times_are_read() {
         for algorithm in
             [&rcgen::PKCS_ECDSA_P256_SHA256, &rcgen::PKCS_ED25519, &rcgen::PKCS_RSA_SHA256]
         {
@@ -175,8 +188,7 @@ mod tests {
             params.subject_alt_names = vec![SanType::URI("spiffe://a/b".try_into().unwrap())];
             params.not_before = date_time_ymd(1960, 1, 1);
             params.not_after = date_time_ymd(2050, 1, 1);
-            let [own, other] = [(); 2]
-                .map(|()| params.self_signed(&KeyPair::generate_for(algorithm).unwrap()).unwrap());
+            let own = params.self_signed(&KeyPair::generate_for(algorithm).unwrap()).unwrap();
             let certificate = Certificate::parse(own.der()).unwrap();
 
             assert_eq!(certificate.common_name().as_deref(), Some("alice"));
@@ -184,10 +196,6 @@ mod tests {
             assert!(!certificate.has_alternative_host());
             assert_eq!(certificate.not_after(), 2_524_608_000);
             assert!(certificate.is_valid_at(UnixTime::since_unix_epoch(std::time::Duration::ZERO)));
-            assert!(certificate.is_issued_by(&certificate, algorithms));
-            assert!(
-                !certificate.is_issued_by(&Certificate::parse(other.der()).unwrap(), algorithms)
-            );
         }
     }
 

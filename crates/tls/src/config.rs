@@ -5,16 +5,18 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwapOption;
 use rustls::crypto::CryptoProvider;
-use rustls::pki_types::CertificateDer;
+use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, ServerConfig};
 use slotward_config::Settings;
 
+use crate::anchors::Anchors;
 use crate::certificate::Certificate;
+use crate::hosts::HostCheck;
 use crate::resumption::SessionCache;
-use crate::trust::{Anchors, ClientVerifier, HostCheck, InsecureVerifier, ServerVerifier};
+use crate::trust::{ClientVerifier, InsecureVerifier, ServerVerifier};
 use crate::{files, suites};
 
 /// A TLS configuration error.
@@ -90,11 +92,13 @@ impl TlsConfigs {
     fn new(settings: &Settings) -> Result<TlsConfigs, TlsError> {
         let provider = provider(settings)?;
         let versions = suites::versions(&settings.tls_protocols)?;
+        let anchors = anchors(&settings.tls_ca_cert_file, &settings.tls_ca_cert_dir)?;
         let server_cert = load_identity(
             &provider,
             (&settings.tls_cert_file, "tls-cert-file"),
             (&settings.tls_key_file, "tls-key-file"),
             &settings.tls_key_file_pass,
+            anchors.as_deref(),
         )?;
         let server_cert =
             server_cert.ok_or_else(|| TlsError("No tls-cert-file configured!".to_owned()))?;
@@ -103,8 +107,8 @@ impl TlsConfigs {
             (&settings.tls_client_cert_file, "tls-client-cert-file"),
             (&settings.tls_client_key_file, "tls-client-key-file"),
             &settings.tls_client_key_file_pass,
+            anchors.as_deref(),
         )?;
-        let anchors = anchors(&provider, &settings.tls_ca_cert_file, &settings.tls_ca_cert_dir)?;
         let verifies_peers =
             settings.tls_auth_clients != "no" || settings.tls_cluster || settings.tls_replication;
         if verifies_peers && anchors.is_none() {
@@ -116,19 +120,20 @@ impl TlsConfigs {
         }
         let identities = [Some(&server_cert), client_identity.as_ref()].into_iter().flatten();
         let expires_at = identities.filter_map(|it| expiry(&it.cert, anchors.as_deref())).min();
-        let verifier = match anchors.clone() {
-            Some(anchors) if settings.tls_auth_clients != "no" => {
-                ClientVerifier::new(anchors, provider.clone(), settings.tls_auth_clients == "yes")?
-            }
-            _ => WebPkiClientVerifier::no_client_auth(),
-        };
+        let verifier =
+            match anchors.clone() {
+                Some(anchors) if settings.tls_auth_clients != "no" => Arc::new(
+                    ClientVerifier::new(anchors, &provider, settings.tls_auth_clients == "yes"),
+                ),
+                _ => WebPkiClientVerifier::no_client_auth(),
+            };
         let member_server = anchors.clone().map(|anchors| {
             server(
                 settings,
                 &provider,
                 &versions,
                 server_cert.clone(),
-                ClientVerifier::for_members(anchors, provider.clone())?,
+                Arc::new(ClientVerifier::for_members(anchors, &provider)),
             )
         });
         Ok(TlsConfigs {
@@ -162,12 +167,13 @@ fn provider(settings: &Settings) -> Result<Arc<CryptoProvider>, TlsError> {
 }
 
 /// Loads a certificate chain and its key, if configured. `chain` and `key` are
-/// `(path, setting name)` pairs.
+/// `(path, setting name)` pairs. Missing intermediates are taken from `anchors`.
 pub(crate) fn load_identity(
     provider: &CryptoProvider,
     chain: (&str, &str),
     key: (&str, &str),
     password: &[u8],
+    anchors: Option<&Anchors>,
 ) -> Result<Option<Arc<CertifiedKey>>, TlsError> {
     let (chain, key) = match (chain.0.is_empty(), key.0.is_empty()) {
         (true, _) => return Ok(None),
@@ -184,9 +190,12 @@ pub(crate) fn load_identity(
     let matches_key = |certificate: &Certificate<'_>| {
         signer.public_key().is_none_or(|public| *public == *certificate.public_key_info())
     };
-    let certificates = order_chain(certificates, matches_key).ok_or_else(|| {
+    let mut certificates = order_chain(certificates, matches_key).ok_or_else(|| {
         TlsError(format!("the key in {key} does not match the certificate in {chain}"))
     })?;
+    if let Some(anchors) = anchors {
+        anchors.complete(&mut certificates, UnixTime::now());
+    }
     Ok(Some(Arc::new(CertifiedKey::new(certificates, signer))))
 }
 
@@ -217,11 +226,7 @@ fn order_chain(
 }
 
 /// Loads the trust anchors from a file and a directory, if either is configured.
-pub(crate) fn anchors(
-    provider: &CryptoProvider,
-    file: &str,
-    directory: &str,
-) -> Result<Option<Arc<Anchors>>, TlsError> {
+pub(crate) fn anchors(file: &str, directory: &str) -> Result<Option<Arc<Anchors>>, TlsError> {
     let mut trusted: Vec<CertificateDer<'static>> = Vec::new();
     if !file.is_empty() {
         trusted = files::certificates(Path::new(file))?;
@@ -232,7 +237,7 @@ pub(crate) fn anchors(
     if trusted.is_empty() {
         return Ok(None);
     }
-    Ok(Some(Arc::new(Anchors::new(trusted, provider)?)))
+    Ok(Some(Arc::new(Anchors::new(&trusted)?)))
 }
 
 fn server(
@@ -269,11 +274,9 @@ pub(crate) fn client(
         .with_protocol_versions(versions)?
         .dangerous();
     let builder = match anchors {
-        Some(anchors) => builder.with_custom_certificate_verifier(ServerVerifier::new(
-            anchors,
-            provider.clone(),
-            host_check,
-        )?),
+        Some(anchors) => builder.with_custom_certificate_verifier(Arc::new(ServerVerifier::new(
+            anchors, provider, host_check,
+        ))),
         None => builder.with_custom_certificate_verifier(Arc::new(InsecureVerifier(
             provider.signature_verification_algorithms,
         ))),

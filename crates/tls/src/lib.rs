@@ -7,10 +7,12 @@
 //!
 //! **Invariant:** a reload is atomic; an invalid file leaves the previous configuration in effect.
 
+mod anchors;
 mod certificate;
 mod config;
 mod files;
 mod handshakes;
+mod hosts;
 mod keys;
 mod reload;
 mod resumption;
@@ -21,11 +23,12 @@ mod suites;
 mod tool;
 mod trust;
 mod wire;
+mod x509;
 
 pub use config::{Tls, TlsConfigs, TlsError, is_tls_setting};
 pub use handshakes::Handshakes;
 pub use reload::Reloader;
-pub use roots::system_roots;
+pub use roots::default_roots;
 pub use rustls::{ClientConfig, ServerConfig};
 pub use session::Session;
 pub use socket::TlsSocket;

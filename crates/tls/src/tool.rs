@@ -4,16 +4,17 @@ use std::io::{self, Read, Write};
 use std::net::TcpStream;
 use std::sync::{Arc, Mutex};
 
-use rustls::crypto::CryptoProvider;
 use rustls::{ClientConfig, ClientConnection, StreamOwned};
 
+use crate::anchors::Anchors;
 use crate::certificate::Certificate;
 use crate::config::{TlsError, anchors, client, load_identity};
+use crate::hosts::HostCheck;
 use crate::reload::{FileStamp, stamp};
-use crate::roots::{is_public, system_roots};
+use crate::roots::{default_roots, is_public};
 use crate::session::server_name;
 use crate::suites;
-use crate::trust::{Anchors, HostCheck, InsecureVerifier};
+use crate::trust::InsecureVerifier;
 use crate::wire::{Wire, connect_with};
 
 /// The options of `redis-cli --tls`. An empty string means unset.
@@ -59,13 +60,16 @@ fn load(
     host_check: impl FnOnce(bool) -> HostCheck,
 ) -> Result<(Arc<ClientConfig>, HostCheck), TlsError> {
     let provider = Arc::new(suites::provider());
-    let client_cert = load_identity(&provider, (certificate, "--cert"), (key, "--key"), b"")?;
     let (anchors, host_check) = if is_insecure {
-        (None, HostCheck::Off)
+        // They only complete our own chain, so they may be unreadable.
+        (anchors(ca_file, ca_dir).ok().flatten(), HostCheck::Off)
     } else {
-        let (anchors, is_public) = trust(&provider, ca_file, ca_dir)?;
+        let (anchors, is_public) = trust(ca_file, ca_dir)?;
         (Some(anchors), host_check(is_public))
     };
+    let client_cert =
+        load_identity(&provider, (certificate, "--cert"), (key, "--key"), b"", anchors.as_deref())?;
+    let anchors = anchors.filter(|_| !is_insecure);
     let config =
         client(&provider, rustls::DEFAULT_VERSIONS, client_cert, anchors, host_check.clone())?;
     Ok((config, host_check))
@@ -82,20 +86,12 @@ pub fn is_name_mismatch(error: &io::Error) -> bool {
 
 /// Loads the configured CAs, or else the system's, or else the built-in ones. Also returns whether
 /// they are public.
-fn trust(
-    provider: &CryptoProvider,
-    ca_file: &str,
-    ca_dir: &str,
-) -> Result<(Arc<Anchors>, bool), TlsError> {
-    if let Some(anchors) = anchors(provider, ca_file, ca_dir)? {
-        let is_public = is_public(anchors.certificates());
+fn trust(ca_file: &str, ca_dir: &str) -> Result<(Arc<Anchors>, bool), TlsError> {
+    if let Some(anchors) = anchors(ca_file, ca_dir)? {
+        let is_public = is_public(&anchors);
         return Ok((anchors, is_public));
     }
-    // A minimal container image has none.
-    let roots = system_roots();
-    let anchors =
-        if roots.is_empty() { Anchors::built_in(provider) } else { Anchors::new(roots, provider)? };
-    Ok((Arc::new(anchors), true))
+    Ok((Arc::new(Anchors::new(&default_roots())?), true))
 }
 
 impl TlsClient {

@@ -281,13 +281,9 @@ fn agent(access: &S3Config) -> anyhow::Result<Agent> {
             .context("the file that AWS_CA_BUNDLE names is damaged")?;
         tls = tls.root_certs(RootCerts::new_with_certs(&certificates));
     } else {
-        let system = slotward_tls::system_roots();
-        let roots: Vec<_> =
-            system.iter().map(|root| Certificate::from_der(root).to_owned()).collect();
-        // A minimal image has none. The built-in list applies then.
-        if !roots.is_empty() {
-            tls = tls.root_certs(RootCerts::new_with_certs(&roots));
-        }
+        let roots = slotward_tls::default_roots();
+        tls =
+            tls.root_certs(roots.iter().map(|root| Certificate::from_der(root).to_owned()).into());
     }
     let config = Agent::config_builder()
         .tls_config(tls.build())
