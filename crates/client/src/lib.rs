@@ -27,7 +27,9 @@ const REPLY_BYTES_MAX: usize = 1 << 20;
 
 /// Names a tool's connection, so that a node at `maxclients` still runs its commands on keys. Unlike
 /// `CLIENT SETNAME`, it needs no permission. An error reply can be ignored.
-pub const NAME_TOOL: &[&str] = &["HELLO", "2", "SETNAME", "slotward-tool"];
+pub const NAME_TOOL: &[&str] = &["HELLO", "2", "SETNAME", TOOL_NAME];
+/// The name that [`NAME_TOOL`] gives.
+pub const TOOL_NAME: &str = "slotward-tool";
 
 /// A connection to a server that speaks RESP.
 #[derive(Debug)]

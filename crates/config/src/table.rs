@@ -77,7 +77,9 @@ settings! {
     proxy_port: u16 = "proxy-port", "0" => row(PORT).per_node();
     /// Like `proxy-port`, but read-only and served by replicas; 0 disables it.
     proxy_read_port: u16 = "proxy-read-port", "0" => row(PORT).per_node();
-    /// On a cluster's proxy ports, runs a cross-slot `MULTI` as one transaction per slot.
+    /// Which of a pipeline's commands keep their order across slots, on a cluster's proxy ports.
+    proxy_order: &'static str = "proxy-order", "writes" => row(Choice(&["slot", "writes", "all"]));
+    /// On a cluster's proxy ports, runs a cross-slot `MULTI` as several transactions.
     proxy_split_transactions: bool = "proxy-split-transactions", "no" => row(Bool);
     /// HTTP port for metrics and health checks (docs/operate/monitoring.md); 0 disables it.
     http_port: u16 = "http-port", "0" => row(PORT).per_node();

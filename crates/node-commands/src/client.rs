@@ -8,6 +8,7 @@ use slotward_node::execution::in_sync::{NO_IN_SYNC_SET, WriteAcks};
 use slotward_node_base::platform::clock;
 use slotward_node_base::services::clients::{Client, mark};
 use slotward_node_base::services::pause::Paused;
+use slotward_proxy::CommandOrder;
 use slotward_types::Millis;
 
 use super::client_filter::Filter;
@@ -169,6 +170,25 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
                 )],
             ),
             Handler::Immediate(write_acks),
+        ),
+        NodeCommand::new(
+            subcommand(
+                "order",
+                3,
+                NODE,
+                "7.2.0",
+                "Sets which pipelined commands keep their order across slots, on a cluster's proxy port.",
+                &[Arg::one_of(
+                    "mode",
+                    &[
+                        Arg::word("slot", "SLOT"),
+                        Arg::word("writes", "WRITES"),
+                        Arg::word("all", "ALL"),
+                        Arg::word("default", "DEFAULT"),
+                    ],
+                )],
+            ),
+            Handler::Immediate(order),
         ),
         NodeCommand::new(
             subcommand(
@@ -487,6 +507,16 @@ fn write_acks(call: &mut NodeCall<'_>) -> CommandResult {
     Ok(())
 }
 
+fn order(call: &mut NodeCall<'_>) -> CommandResult {
+    let order = match call.is_word(2, "default") {
+        true => None,
+        false => Some(CommandOrder::parse(call.arg(2)).ok_or(CmdError::Syntax)?),
+    };
+    call.conn.set_command_order(order);
+    call.reply.ok();
+    Ok(())
+}
+
 fn pause(call: &mut NodeCall<'_>) -> CommandResult {
     let timeout =
         call.int(2).map_err(|_| CmdError::text("ERR timeout is not an integer or out of range"))?;
@@ -539,6 +569,7 @@ fn help(call: &mut NodeCall<'_>) -> CommandResult {
             "PAUSE <milliseconds> [WRITE|ALL] | UNPAUSE",
             "NO-EVICT ON|OFF | NO-TOUCH ON|OFF",
             "WRITE-ACKS ASYNC|INSYNC|DEFAULT | MAX-STALENESS <milliseconds>",
+            "ORDER SLOT|WRITES|ALL|DEFAULT",
             "UNBLOCK <id> [TIMEOUT|ERROR]",
             "TRACKING ON|OFF [REDIRECT <id>] [BCAST] [PREFIX <prefix> ...] [OPTIN] [OPTOUT] [NOLOOP]",
             "CACHING YES|NO | TRACKINGINFO | GETREDIR",

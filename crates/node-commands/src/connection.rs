@@ -175,6 +175,7 @@ fn reset(call: &mut NodeCall<'_>) -> CommandResult {
     call.conn.asking = false;
     call.conn.no_touch = false;
     call.conn.staleness_max = None;
+    call.conn.set_command_order(None);
     call.conn.set_write_acks(call.node, WriteAcks::Default);
     call.conn.refresh_ack_mode(call.role, call.live.waits_in_sync);
     call.conn.reply_mode = ReplyMode::On;

@@ -5,7 +5,7 @@
 //! data. The server provides the links between them.
 //!
 //! **Invariants:** a write is sent again only if it is known not to have run. A client's commands
-//! on one slot run in order. Replies are returned in the order of the commands.
+//! run in its [`CommandOrder`]. Replies are returned in the order of the commands.
 
 mod feed;
 mod merge;
@@ -14,6 +14,7 @@ mod pipeline;
 mod policy;
 mod pop;
 mod rejection;
+mod sequence;
 mod split;
 
 pub use feed::{FeedId, FeedMessage, FeedRequest, Interest, Notification, RemoteReader};
@@ -25,5 +26,6 @@ pub use policy::{
 };
 pub use pop::Pop;
 pub use rejection::Rejection;
+pub use sequence::CommandOrder;
 pub use slotward_commands::{ProxyPolicy as Policy, ReplyMerge as Merge};
 pub use split::SplitTransaction;

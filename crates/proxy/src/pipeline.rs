@@ -16,8 +16,9 @@ use slotward_topology::ShardId;
 use slotward_types::{NodeId, Slot};
 
 use crate::merge::write_merged;
+use crate::sequence::{Place, Sequence};
 use crate::split::{self, ABORTED, Placement, SplitTransaction};
-use crate::{Merge, Rejection};
+use crate::{CommandOrder, Merge, Rejection};
 
 /// The size at which a pipeline takes no more commands.
 const REQUESTS_MAX: usize = 256;
@@ -70,6 +71,8 @@ struct Request {
     is_relative: bool,
     /// Whether it is sent only when all earlier requests have their results.
     is_barrier: bool,
+    /// Whether it is the first of a step. See [`Sequence`].
+    begins_step: bool,
     state: State,
 }
 
@@ -102,6 +105,14 @@ pub struct Segment {
     /// The size of the encoded requests.
     pub bytes: usize,
     requests: Vec<usize>,
+    order: CommandOrder,
+}
+
+impl Segment {
+    /// The number of requests.
+    pub fn request_count(&self) -> usize {
+        self.requests.len()
+    }
 }
 
 /// What a link received for a segment.
@@ -162,6 +173,8 @@ pub struct Pipeline {
     commands: VecDeque<Command>,
     /// Owners reported by other nodes, which may know a newer topology.
     moved: BTreeMap<Slot, NodeId>,
+    /// The nodes whose link failed in their last round, with the error for their requests.
+    unreachable: BTreeMap<NodeId, Box<str>>,
     held_bytes: usize,
     done_count: usize,
     write_count: usize,
@@ -265,7 +278,7 @@ impl Pipeline {
         self.add_request(target, start, reply_count, may_write);
     }
 
-    /// Adds one transaction per slot. Each is retried as a whole, independently of the others.
+    /// Adds the parts of a transaction. Each is retried as a whole, independently of the others.
     pub fn push_split_transaction(&mut self, transaction: SplitTransaction, exec: Args<'_>) {
         self.begin_command(Merge::AllSucceeded);
         for part in transaction.parts {
@@ -279,7 +292,9 @@ impl Pipeline {
                 part.command_count + 2,
                 part.may_write,
             );
-            self.requests.last_mut().expect("a request was added").is_barrier = part.is_barrier;
+            let request = self.requests.last_mut().expect("a request was added");
+            request.is_barrier = part.is_barrier;
+            request.begins_step = part.begins_step;
         }
         self.commands.back_mut().expect("a command was begun").placements = transaction.placements;
     }
@@ -314,6 +329,7 @@ impl Pipeline {
 
     fn add_request(&mut self, target: Target, start: usize, reply_count: usize, may_write: bool) {
         let bytes = start..self.encoded.len();
+        let command = self.commands.back_mut().expect("a command was begun");
         self.requests.push(Request {
             target,
             bytes,
@@ -321,42 +337,56 @@ impl Pipeline {
             may_write,
             is_relative: false,
             is_barrier: false,
+            begins_step: command.requests.is_empty(),
             state: State::Pending,
         });
-        self.commands.back_mut().expect("a command was begun").requests.end += 1;
+        command.requests.end += 1;
     }
 
     /// Plans the next round. `locate` must return the same node for equal targets.
-    pub fn plan(&mut self, mut locate: impl FnMut(Target) -> Option<NodeId>) -> Vec<Segment> {
+    pub fn plan(
+        &mut self,
+        order: CommandOrder,
+        mut locate: impl FnMut(Target) -> Option<NodeId>,
+    ) -> Vec<Segment> {
         let Some(first) = self.commands.front().map(|command| command.requests.clone()) else {
             return Vec::new();
         };
         let end = if self.held_bytes > HELD_BYTES_MAX { first.end } else { self.requests.len() };
         let mut segments = Vec::<Segment>::new();
         let mut redirected = Vec::new();
+        let mut sequence = Sequence::new(order);
         let mut has_unanswered = false;
         for index in first.start..end {
-            let request = &mut self.requests[index];
+            let request = &self.requests[index];
+            let Request { target, may_write, .. } = *request;
+            if request.begins_step {
+                sequence.begin_step();
+            }
             if request.is_barrier && has_unanswered {
                 break;
             }
-            has_unanswered |= request.reply().is_none();
+            if request.reply().is_some() {
+                continue;
+            }
+            has_unanswered = true;
             let is_asking = matches!(request.state, State::Asking(_));
-            let node = match (&request.state, request.target) {
-                (State::Done(_), _) => continue,
-                (State::Asking(node), target) => {
-                    redirected.push(target);
-                    Some(*node)
-                }
+            if is_asking {
+                redirected.push(target);
+            } else if redirected.contains(&target) {
                 // A slot's requests must not be on two links at once.
-                (_, target) if redirected.contains(&target) => continue,
-                (_, target @ Target::Slot(slot)) => {
-                    self.moved.get(&slot).copied().or_else(|| locate(target))
-                }
-                (_, target) => locate(target),
-            };
+                sequence.add(Place::Scattered, may_write);
+                continue;
+            }
+            let node = self.node_for(request, &mut locate);
+            let place = node.map_or(Place::Scattered, |node| Place::Segment { node, is_asking });
+            if !sequence.allows(place, may_write) {
+                break;
+            }
+            let request = &mut self.requests[index];
             let Some(node) = node else {
                 request.state = State::Failed(NOT_SERVED.into());
+                sequence.add(Place::Scattered, may_write);
                 continue;
             };
             request.state = State::Pending;
@@ -365,17 +395,41 @@ impl Pipeline {
                 .position(|segment| segment.node == node && segment.is_asking == is_asking);
             let at = found.unwrap_or_else(|| {
                 let requests = Vec::with_capacity(INITIAL_CAPACITY);
-                segments.push(Segment { node, is_asking, reply_count: 0, bytes: 0, requests });
+                segments.push(Segment {
+                    node,
+                    is_asking,
+                    reply_count: 0,
+                    bytes: 0,
+                    requests,
+                    order,
+                });
                 segments.len() - 1
             });
             let segment = &mut segments[at];
-            if segment.requests.len() < SEGMENT_REQUESTS_MAX {
+            let fits = segment.requests.len() < SEGMENT_REQUESTS_MAX;
+            if fits {
                 segment.requests.push(index);
                 segment.reply_count += request.reply_count;
                 segment.bytes += request.bytes.len();
             }
+            sequence.add(if fits { place } else { Place::Scattered }, may_write);
         }
         segments
+    }
+
+    /// The node for a request's next attempt.
+    fn node_for(
+        &self,
+        request: &Request,
+        mut locate: impl FnMut(Target) -> Option<NodeId>,
+    ) -> Option<NodeId> {
+        match (&request.state, request.target) {
+            (State::Asking(node), _) => Some(*node),
+            (_, target @ Target::Slot(slot)) => {
+                self.moved.get(&slot).copied().or_else(|| locate(target))
+            }
+            (_, target) => locate(target),
+        }
     }
 
     /// Appends a segment's requests.
@@ -391,6 +445,7 @@ impl Pipeline {
         segment: &Segment,
         replies: &'r SegmentReplies,
     ) -> Option<Rejection<'r>> {
+        self.unreachable.remove(&segment.node);
         let mut next = 0;
         for (position, index) in segment.requests.iter().copied().enumerate() {
             let request = &self.requests[index];
@@ -407,8 +462,7 @@ impl Pipeline {
             } else {
                 let failure =
                     replies.failure.as_ref().expect("a link reports why replies are missing");
-                self.moved.retain(|_, node| *node != segment.node);
-                self.on_link_failure(&segment.requests[position..], failure);
+                self.on_link_failure(segment, position, failure);
                 break;
             }
         }
@@ -439,11 +493,18 @@ impl Pipeline {
         }
     }
 
-    fn on_link_failure(&mut self, unanswered: &[usize], failure: &LinkFailure) {
+    /// Handles a segment's requests from `position` on, which have no replies.
+    fn on_link_failure(&mut self, segment: &Segment, position: usize, failure: &LinkFailure) {
         let message = &failure.message;
+        let unavailable: Box<str> = format!("CLUSTERDOWN {message}").into();
+        self.moved.retain(|_, node| *node != segment.node);
         let mut written = Vec::new();
-        for index in unanswered.iter().copied().rev() {
+        for index in segment.requests[position..].iter().copied().rev() {
             let request = &mut self.requests[index];
+            let precedes_write = match segment.order {
+                CommandOrder::Slot => written.contains(&request.target),
+                CommandOrder::Writes | CommandOrder::All => !written.is_empty(),
+            };
             if failure.was_sent && request.may_write {
                 written.push(request.target);
                 self.fail(
@@ -452,25 +513,36 @@ impl Pipeline {
                         "UNCONFIRMED The command may or may not have been executed. {message}"
                     ),
                 );
-            } else if written.contains(&request.target) || failure.was_sent && request.is_relative {
+            } else if precedes_write || failure.was_sent && request.is_relative {
                 // A retry could observe the client's later write, or skip entries.
                 self.fail(index, &format!("TRYAGAIN {message}"));
             } else {
-                request.state = State::Failed(format!("CLUSTERDOWN {message}").into());
+                request.state = State::Failed(unavailable.clone());
             }
         }
+        self.unreachable.insert(segment.node, unavailable);
     }
 
     /// Stops retrying the requests whose last attempt failed. Returns whether there were any.
-    pub fn time_out(&mut self) -> bool {
-        let before = self.failed_count;
+    ///
+    /// Requests that still wait for their turn fail too if their node is unreachable. Each would
+    /// otherwise have to wait for its link to fail.
+    pub fn time_out(&mut self, mut locate: impl FnMut(Target) -> Option<NodeId>) -> bool {
+        if !self.requests.iter().any(|request| matches!(request.state, State::Failed(_))) {
+            return false;
+        }
         for index in 0..self.requests.len() {
-            if let State::Failed(error) = &mut self.requests[index].state {
-                let error = std::mem::take(error);
+            let request = &self.requests[index];
+            let error = match (&request.state, request.target) {
+                (State::Failed(error), _) => Some(error),
+                (State::Done(_), _) | (_, Target::Optional(_)) => None,
+                _ => self.node_for(request, &mut locate).and_then(|it| self.unreachable.get(&it)),
+            };
+            if let Some(error) = error.cloned() {
                 self.fail(index, &error);
             }
         }
-        self.failed_count > before
+        true
     }
 
     /// Uses `reply` as the result of all unanswered requests.

@@ -7,9 +7,9 @@ use std::ops::Range;
 use slotward_resp::{Args, Reply, encode_command};
 use slotward_types::{Slot, slot_of};
 
-use crate::Merge;
 use crate::merge::write_merged;
 use crate::merge::{UNKNOWN_FORMAT, array_body, take_element};
+use crate::{CommandOrder, Merge};
 
 /// The start of the reply to an `EXEC` that ran nothing. The cause follows.
 pub(crate) const ABORTED: &[u8] = b"-EXECABORT Transaction discarded because of: ";
@@ -38,7 +38,7 @@ pub(crate) fn split_command(
     key_parts
 }
 
-/// The commands of a transaction that concern one slot.
+/// Commands of a transaction that concern one slot, and run as one transaction.
 #[derive(Debug)]
 pub(crate) struct Part {
     pub(crate) slot: Slot,
@@ -47,11 +47,20 @@ pub(crate) struct Part {
     pub(crate) may_write: bool,
     /// Whether it runs only after all earlier parts.
     pub(crate) is_barrier: bool,
+    /// Whether it has an order relative to the part before it.
+    pub(crate) begins_step: bool,
 }
 
 impl Part {
-    fn new(slot: Slot) -> Part {
-        Part { slot, encoded: Vec::new(), command_count: 0, may_write: false, is_barrier: false }
+    fn new(slot: Slot, begins_step: bool) -> Part {
+        Part {
+            slot,
+            encoded: Vec::new(),
+            command_count: 0,
+            may_write: false,
+            is_barrier: false,
+            begins_step,
+        }
     }
 
     fn add(&mut self, args: &[&[u8]], may_write: bool) {
@@ -70,25 +79,42 @@ pub(crate) struct Placement {
     key_parts: Vec<u16>,
 }
 
-/// A transaction that runs as one transaction per slot.
-#[derive(Debug, Default)]
+/// A transaction that runs as several, each on one slot.
+///
+/// With [`CommandOrder::Slot`], a slot has one part. Otherwise only consecutive commands share a
+/// part, because joining an earlier one would overtake the commands in between.
+#[derive(Debug)]
 pub struct SplitTransaction {
+    order: CommandOrder,
     /// In the order of their first commands.
     pub(crate) parts: Vec<Part>,
     pub(crate) placements: Vec<Placement>,
+    /// The parts that the next command may join.
     part_of_slot: BTreeMap<Slot, usize>,
 }
 
 impl SplitTransaction {
+    /// An empty transaction of a client with this order.
+    pub fn new(order: CommandOrder) -> SplitTransaction {
+        SplitTransaction {
+            order,
+            parts: Vec::new(),
+            placements: Vec::new(),
+            part_of_slot: BTreeMap::new(),
+        }
+    }
+
     /// Adds a command that runs whole.
     pub fn push(&mut self, slot: Slot, argv: Args<'_>, may_write: bool) {
+        self.close_parts_unless(|open| open.keys().eq([&slot]));
         let part = self.add_to_part(slot, &Vec::from_iter(argv.iter()), may_write);
         self.place_whole(part);
     }
 
     /// Adds a command that runs after all earlier ones, such as a `PUBLISH` that announces them.
     pub fn push_after_all(&mut self, slot: Slot, argv: Args<'_>) {
-        self.parts.push(Part { is_barrier: true, ..Part::new(slot) });
+        self.close_parts_unless(|_| false);
+        self.parts.push(Part { is_barrier: true, ..Part::new(slot, true) });
         let index = self.parts.len() - 1;
         self.parts[index].add(&Vec::from_iter(argv.iter()), true);
         self.place_whole(index);
@@ -107,6 +133,8 @@ impl SplitTransaction {
         may_write: bool,
         merge: Merge,
     ) {
+        let slots = || keys.0.clone().step_by(keys.1).map(|at| slot_of(&argv[at]));
+        self.close_parts_unless(|open| open.len() == 1 && slots().all(|it| open.contains_key(&it)));
         let mut parts = Vec::new();
         let key_parts = split_command(argv, keys, |slot, args| {
             parts.push(self.add_to_part(slot, args, may_write))
@@ -114,11 +142,19 @@ impl SplitTransaction {
         self.placements.push(Placement { parts, merge, key_parts });
     }
 
+    /// Makes the next command begin a step, if the order needs that.
+    fn close_parts_unless(&mut self, may_join: impl FnOnce(&BTreeMap<Slot, usize>) -> bool) {
+        if self.order != CommandOrder::Slot && !may_join(&self.part_of_slot) {
+            self.part_of_slot.clear();
+        }
+    }
+
     /// Returns the index of the part.
     fn add_to_part(&mut self, slot: Slot, args: &[&[u8]], may_write: bool) -> usize {
+        let begins_step = self.part_of_slot.is_empty();
         let index = *self.part_of_slot.entry(slot).or_insert(self.parts.len());
         if index == self.parts.len() {
-            self.parts.push(Part::new(slot));
+            self.parts.push(Part::new(slot, begins_step));
         }
         self.parts[index].add(args, may_write);
         index

@@ -13,7 +13,7 @@ use slotward_node_base::platform::working_memory::WorkingMemory;
 use slotward_node_base::services::acl;
 use slotward_node_base::services::clients::{Client, mark};
 use slotward_node_base::services::proxy::Endpoint;
-use slotward_proxy::{Rejection, RemoteReader, Segment, SegmentReplies, Target};
+use slotward_proxy::{CommandOrder, Rejection, RemoteReader, Segment, SegmentReplies, Target};
 use slotward_resp::{Args, Protocol, Reply};
 use slotward_topology::SlotMap;
 use slotward_types::{NodeId, slot_of};
@@ -46,6 +46,7 @@ struct Forwarder<'w> {
     db: DbIndex,
     protocol: Protocol,
     no_touch: bool,
+    order: CommandOrder,
     /// Set for a client that tracks keys.
     reader: Option<RemoteReader>,
     sends_scripts: bool,
@@ -214,6 +215,7 @@ impl<'w> Forwarder<'w> {
             db: conn.db,
             protocol: conn.protocol,
             no_touch: conn.no_touch,
+            order: conn.command_order(&worker.node.live.load().settings),
             reader: conn.remote_reader().filter(|_| conn.tracking.is_some()),
             // A watched transaction gets no second attempt.
             sends_scripts: kind == WindowKind::WatchedExec,
@@ -294,7 +296,7 @@ impl<'w> Forwarder<'w> {
         let node = &self.worker.node;
         let unanswered = session.window.pipeline.unanswered();
         let map = node.cluster.slot_map.load_full();
-        let segments = session.window.pipeline.plan(self.locator(&map));
+        let segments = session.window.pipeline.plan(self.order, self.locator(&map));
         let header_bytes = self.header_bytes(session);
         let is_large = |segment: &Segment| header_bytes + segment.bytes > SHARED_SEGMENT_BYTES_MAX;
         // The previous round has been answered, so a change of link reorders nothing.
@@ -323,7 +325,8 @@ impl<'w> Forwarder<'w> {
             }
         }
         let remaining = session.window.pipeline.unanswered();
-        if remaining > 0 {
+        let sent_count: usize = segments.iter().map(Segment::request_count).sum();
+        if unanswered - remaining < sent_count.max(1) {
             node.network.proxy.retries.fetch_add(1, Ordering::Relaxed);
         }
         if remaining < unanswered {
@@ -339,7 +342,7 @@ impl<'w> Forwarder<'w> {
     async fn run_watched(&mut self, session: &mut Session, mut watch: RemoteWatch) {
         let map = self.worker.node.cluster.slot_map.load_full();
         if let Some(link) = watch.link.take().filter(|link| link.options == self.options) {
-            let segment = session.window.pipeline.plan(|_| Some(link.owner)).remove(0);
+            let segment = session.window.pipeline.plan(self.order, |_| Some(link.owner)).remove(0);
             let flags = flag::KEEP_WATCH | if watch.is_asking { flag::ASKING } else { 0 };
             let receiver = self.send(session, &segment, &link, flags);
             if let Some(replies) = self.receive(&link, receiver).await {
@@ -497,7 +500,10 @@ impl<'w> Forwarder<'w> {
         if self.idle_rounds <= IMMEDIATE_ROUNDS && !is_late {
             return;
         }
-        if (is_late || session.has_timed_out) && session.window.pipeline.time_out() {
+        let map = self.worker.node.cluster.slot_map.load_full();
+        if (is_late || session.has_timed_out)
+            && session.window.pipeline.time_out(self.locator(&map))
+        {
             session.has_timed_out = true;
             self.idle_rounds = 0;
             self.retry_deadline = None;

@@ -22,6 +22,9 @@ mod written;
 
 use std::time::Duration;
 
+use slotward_client::TOOL_NAME;
+use slotward_config::Settings;
+use slotward_proxy::CommandOrder;
 use slotward_resp::Args;
 use slotward_types::Slot;
 
@@ -73,6 +76,23 @@ impl Conn {
         if let Some(ProxyState::Entry(session)) = self.proxy.as_deref_mut() {
             session.watch = None;
         }
+    }
+
+    /// Overrides `proxy-order`. Any other client's commands run in order anyway.
+    pub fn set_command_order(&mut self, order: Option<CommandOrder>) {
+        if self.is_proxy_client() {
+            self.session().order = order;
+        }
+    }
+
+    fn command_order(&mut self, settings: &Settings) -> CommandOrder {
+        self.session().order.unwrap_or_else(|| {
+            // The tools work on bulks of independent keys.
+            if self.client.names.lock().name == TOOL_NAME {
+                return CommandOrder::Slot;
+            }
+            CommandOrder::parse(settings.proxy_order.as_bytes()).expect("the setting is valid")
+        })
     }
 
     fn session(&mut self) -> &mut Session {

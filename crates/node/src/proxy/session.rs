@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use slotward_node_base::services::proxy::Endpoint;
-use slotward_proxy::{Pipeline, Pop};
+use slotward_proxy::{CommandOrder, Pipeline, Pop};
 use slotward_script::Script;
 use slotward_types::Slot;
 
@@ -14,6 +14,8 @@ use super::written::WrittenShards;
 #[derive(Default)]
 pub struct Session {
     pub(super) endpoint: Endpoint,
+    /// Set by `CLIENT ORDER`.
+    pub(super) order: Option<CommandOrder>,
     pub(super) window: Window,
     pub(super) watch: Option<RemoteWatch>,
     pub(super) written: WrittenShards,

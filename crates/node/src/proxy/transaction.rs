@@ -1,7 +1,9 @@
 //! Transactions at the entry. `MULTI` names no slot, so the commands are queued until `EXEC`.
 
 use slotward_commands::Flags;
-use slotward_proxy::{CROSS_SLOT, CROSS_SLOT_TRANSACTION, Policy, SplitTransaction, Target};
+use slotward_proxy::{
+    CROSS_SLOT, CROSS_SLOT_TRANSACTION, CommandOrder, Policy, SplitTransaction, Target,
+};
 use slotward_types::{Slot, slot_of};
 
 use super::entry::{Request, may_write};
@@ -73,7 +75,8 @@ impl ExecutionContext<'_> {
             .commands()
             .for_each(|(id, argv)| self.prepare_window(node.commands.info(id), argv));
         if is_cross_slot && let Some(first_slot) = first_slot {
-            let split = self.split_transaction(&transaction, first_slot);
+            let order = self.conn.command_order(&self.admission.live.settings);
+            let split = self.split_transaction(&transaction, order, first_slot);
             let window = &mut self.conn.session().window;
             window.pipeline.push_split_transaction(split, exec.argv);
             window.kind = WindowKind::Single;
@@ -99,9 +102,14 @@ impl ExecutionContext<'_> {
     }
 
     /// Groups the commands by slot. One without keys joins the command before it.
-    fn split_transaction(&self, transaction: &Transaction, mut slot: Slot) -> SplitTransaction {
+    fn split_transaction(
+        &self,
+        transaction: &Transaction,
+        order: CommandOrder,
+        mut slot: Slot,
+    ) -> SplitTransaction {
         let commands = &self.node.commands;
-        let mut split = SplitTransaction::default();
+        let mut split = SplitTransaction::new(order);
         for (id, argv) in transaction.commands() {
             let info = commands.info(id);
             let policy = self.node.network.proxy.policy(commands.registry(), id);
