@@ -360,7 +360,7 @@ def test_the_caches_of_redis_py_and_node_redis_follow_every_change(cluster):
 def test_a_master_that_refuses_its_feed_is_named_and_nothing_of_it_stays_cached(cluster):
     master, client = cluster.master_of("b"), tracker(primary(cluster.entry))
     admin = Client(master)
-    admin.check("ACL", "SETUSER", "default", "-slotward|feed")
+    admin.check("ACL", "SETUSER", "default", "-slotward|feed", "-psync")
     try:
         feeds = [line for line in master.text("CLIENT", "LIST").splitlines() if "cmd=slotward|feed" in line]
         for line in feeds:

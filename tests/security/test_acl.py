@@ -177,7 +177,8 @@ def test_nothing_is_done_for_who_may_not(start_node):
     before = [admin.call(*question) for question in (("DEBUG", "DIGEST"), ("CONFIG", "GET", "*"), ("ACL", "LIST"))]
     stranger, nobody = resp.Connection(server.port), resp.Connection(server.port)
     assert nobody.call("AUTH", "nobody", "x") == resp.Status(b"OK")
-    everyones = {b"auth", b"hello", b"quit", b"reset", b"slotward|identify", b"slotward|signed-recall"}
+    everyones = {b"auth", b"hello", b"quit", b"reset", b"slotward|identify", b"slotward|member",
+                 b"slotward|signed-recall"}
     table = table_of(admin)
     assert everyones < set(table) and len(table) > 350
     for name in sorted(set(table) - everyones):

@@ -27,7 +27,7 @@ const SPEAKS_TLS: [u8; 8] = *b"SWTLS\0\0\0";
 const PROVED: u8 = 1;
 const TOLERATED: u8 = 2;
 const REFUSED: u8 = 3;
-const TAGS_MAX: usize = 64;
+pub(crate) const TAGS_MAX: usize = 64;
 
 /// The client-side result of a handshake.
 #[derive(Debug, PartialEq, Eq)]

@@ -14,6 +14,7 @@ mod handshake;
 mod key;
 mod keyring;
 mod listener;
+mod login;
 
 pub use connector::Connector;
 pub use group_keys::{GroupKeys, MemberKeyStatus};
@@ -21,3 +22,4 @@ pub use handshake::{Challenge, answer_challenge};
 pub use key::Key;
 pub use keyring::{Announcement, Credentials, Keyring, Mode};
 pub use listener::{Connection, Listener, Peer};
+pub use login::{LoginScope, login_challenge};

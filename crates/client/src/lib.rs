@@ -9,6 +9,7 @@ pub mod blocking;
 pub mod cluster;
 mod login;
 pub mod recall;
+pub mod refusals;
 mod security;
 
 use std::io;

@@ -11,6 +11,7 @@ use tokio::io::AsyncReadExt;
 use tokio::time::{sleep, timeout};
 
 use crate::RespClient;
+use crate::refusals::{self, Link};
 
 /// How long an empty server waits for a recall before it serves.
 pub const STARTUP_WAIT: Duration = Duration::from_millis(250);
@@ -47,7 +48,7 @@ pub async fn recall(tls: Option<&Tls>, address: (&str, u16), proof: &Proof) {
     };
     let delay = match connected {
         Ok(client) => {
-            let _closed = repeat(client, proof).await;
+            let _closed = repeat(client, address, proof).await;
             RETRY_DELAY
         }
         Err(error) => match error.kind() {
@@ -59,10 +60,15 @@ pub async fn recall(tls: Option<&Tls>, address: (&str, u16), proof: &Proof) {
 }
 
 /// Returns as soon as the connection closes, because the server may be back a moment later.
-async fn repeat(mut client: RespClient<Wire>, proof: &Proof) -> io::Result<()> {
+async fn repeat(
+    mut client: RespClient<Wire>,
+    address: (&str, u16),
+    proof: &Proof,
+) -> io::Result<()> {
     let request: Vec<&[u8]> = match proof {
         Proof::Login(user, password) => {
-            if client.log_in_if_password(user, password).await?.is_some() {
+            if let Some(refusal) = client.log_in_if_password(user, password).await? {
+                refusals::record(Link::Recall, address, &refusal);
                 // The caller may have a new password by then.
                 return client.wait_for_close().await.map(drop);
             }
@@ -72,6 +78,10 @@ async fn repeat(mut client: RespClient<Wire>, proof: &Proof) -> io::Result<()> {
     };
     loop {
         let reply = client.request(&request).await?;
+        match refusals::of_reply(&reply) {
+            Some(refusal) => refusals::record(Link::Recall, address, refusal),
+            None => refusals::clear(Link::Recall, address),
+        }
         if matches!(&reply, Value::Error(text) if ErrorCode::of(text) == ErrorCode::Loading) {
             sleep(RETRY_DELAY).await;
         } else if client.wait_for_close().await? {

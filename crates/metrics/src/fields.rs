@@ -211,6 +211,7 @@ pub(crate) static FIELDS: &[Field] = &[
     gauge("event_feeds_sent", "slotward_event_feeds_sent", "Nodes that receive this node's notifications and invalidations."),
     gauge("event_feeds_received", "slotward_event_feeds_received", "Nodes whose notifications and invalidations this node receives."),
     gauge("event_feeds_missing", "slotward_event_feeds_missing", "Masters whose notifications and invalidations do not reach this node's clients."),
+    gauge("slotward_refused_links", "slotward_refused_links", "Links that other members refuse because of this node's login or its permissions."),
     gauge("proxy_links", "slotward_proxy_links", "Outgoing connections of the proxy ports."),
     counter("acl_access_denied_auth", "redis_acl_access_denied_auth_total", "Authentication failures."),
     counter("acl_access_denied_cmd", "redis_acl_access_denied_cmd_total", "Commands denied by ACLs."),

@@ -19,6 +19,7 @@ pub mod info;
 mod info_value;
 mod keyspace;
 mod lolwut;
+mod member_login;
 mod membership;
 mod memory;
 mod memory_doctor;

@@ -92,6 +92,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
             ),
             Handler::Async(attend),
         ),
+        super::member_login::MEMBER,
         super::recall::RECALL,
         super::recall::SIGNED_RECALL,
         NodeCommand::new(

@@ -6,8 +6,9 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow, bail, ensure};
+use slotward_client::refusals::{self, Link};
 use slotward_config::{Config, Settings};
-use slotward_node::Node;
+use slotward_node::node::{Grant, Node};
 use slotward_node_base::services::regions::Endpoint;
 use slotward_regions::Region;
 use slotward_regions::frame::{self, Codec};
@@ -137,8 +138,10 @@ pub(super) async fn call_client_port(
         let settings = &node.live.load().settings;
         if settings.cluster_enabled { settings.tls_cluster } else { settings.tls_replication }
     };
-    let stream = node.connect_member(use_tls, &other.host, other.port_for(use_tls)).await?;
-    Ok(node.log_in(stream).await?.request_text(words).await?)
+    let port = other.port_for(use_tls);
+    let stream = node.connect_member(use_tls, &other.host, port).await?;
+    let request = async { node.log_in(stream, Grant::Link(id)).await?.request_text(words).await };
+    Ok(refusals::track(Link::Regions, (&other.host, port), request.await)?)
 }
 
 /// The first bytes on a connection.

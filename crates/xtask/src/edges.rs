@@ -187,6 +187,7 @@ pub(crate) const CRATES: &[Crate] = &[
             "encryption",
             "tasks",
             "tls",
+            "client",
             "node-base",
             "indexer",
             "node",
@@ -297,6 +298,7 @@ pub(crate) const CRATES: &[Crate] = &[
         "admin-cluster",
         &[
             "admin-client",
+            "client",
             "config",
             "console",
             "encryption",

@@ -8,6 +8,7 @@
 
 mod copies;
 mod disks;
+mod links;
 mod regions;
 mod survival;
 
@@ -75,6 +76,7 @@ const RULES: &[(&str, Rule)] = &[
     ("container-memory", container_memory),
     ("open-control-plane", open_control_plane),
     ("masterauth", masterauth),
+    ("link-refused", links::refused),
     ("certificate", certificate),
     ("encryption", disks::encryption),
     ("survival", survival::fatal_failures),

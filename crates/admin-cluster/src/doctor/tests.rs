@@ -152,6 +152,9 @@ const FAULTS: &[(&str, Level, Plant)] = &[
     ("sentinels", Level::Warning, |it| it.sentinels[1].reply = Err(NoStatus::Down)),
     ("sentinels", Level::Hint, |it| it.sentinels[1].reply = Err(NoStatus::LoginRefused)),
     ("masterauth", Level::Serious, |it| it.ports.refused_replicas.push("c:1".to_owned())),
+    ("link-refused", Level::Serious, |it| {
+        set(it, 1, "slotward_refused_link0", "link=pubsub,peer=a:1,age=0,error=NOPERM No");
+    }),
     ("disk-unhealthy", Level::Serious, |it| set(it, 1, "slotward_disk_status", "hung")),
     ("encryption", Level::Warning, |it| set(it, 1, "encryption_enabled", 1)),
     ("encryption", Level::Warning, |it| set(it, 1, "encryption_pending_files", 2)),

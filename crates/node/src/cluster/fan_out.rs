@@ -13,18 +13,20 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use slotward_client::RespClient;
+use slotward_client::refusals::{self, Link};
 use slotward_commands::CmdError;
 use slotward_keyspace::DbIndex;
 use slotward_node_base::services::cached_sockets::Purpose;
 use slotward_resp::{Args, ErrorCode, KnownError, Value, encode_command};
-use slotward_topology::SlotRanges;
+use slotward_tls::Wire;
+use slotward_topology::{Liveness, SlotRanges};
 use slotward_types::{NodeId, Slot};
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
 use crate::execution::call::{CommandResult, NodeCall};
 use crate::execution::in_sync::WriteAcks;
-use crate::node::Node;
+use crate::node::{Grant, Node};
 pub use migrating::requested_kind;
 
 /// Timeout for covering all slots. Longer than a failover takes.
@@ -35,6 +37,8 @@ pub const SHARD_WAIT_MAX: Duration = Duration::from_secs(12);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The delay before retrying slots that no reply covered.
 const RETRY_DELAY: Duration = Duration::from_millis(20);
+/// The further delay after a node has refused a query, since each attempt then needs a new connection.
+const REFUSAL_DELAY: Duration = Duration::from_millis(200);
 /// Allowance for a reply's slot list, on top of its payload.
 const SLOT_LIST_BYTES_MAX: usize = 1 << 20;
 
@@ -156,7 +160,12 @@ async fn receive<Q: ShardQuery>(
         Ok(Err(error)) if is_final(&error.to_string()) => {
             return Err(CmdError::Other(error.to_string().into()));
         }
-        Ok(Err(error)) => *last_error = format!(" (last error: {error})"),
+        Ok(Err(error)) => {
+            *last_error = format!(" (last error: {error})");
+            if refusals::is_refusal(&error.to_string()) {
+                sleep(REFUSAL_DELAY).await;
+            }
+        }
         // This node is shutting down.
         Err(_) => {}
     }
@@ -168,8 +177,32 @@ fn is_final(error: &str) -> bool {
     KnownError::IndexUnavailable.matches(error) || ErrorCode::of(error) == ErrorCode::Oom
 }
 
-/// Sends a query that covers no slots to the other nodes selected by `filter`, including replicas.
-pub(crate) fn query_nodes(
+/// Runs a query that covers no slots on the other nodes selected by `filter`, including replicas.
+/// Returns each node's result, without retrying. Failed nodes are left out.
+pub async fn query_nodes<Q: ShardQuery>(
+    node: &Node,
+    filter: impl Fn(NodeId) -> bool,
+    args: Args<'_>,
+    deadline: Instant,
+) -> Vec<io::Result<Vec<Q::Part>>> {
+    let filter = |id| !has_failed(node, id) && filter(id);
+    let mut results = Vec::new();
+    for pending in spawn_on_nodes(node, filter, (Q::KIND, args), deadline) {
+        // The sender is dropped only if this node is shutting down.
+        let Ok(reply) = pending.await else { continue };
+        let decode = |(_, bytes): (_, Vec<u8>)| {
+            Q::decode(&bytes).ok_or_else(|| io::ErrorKind::InvalidData.into())
+        };
+        results.push(reply.and_then(decode));
+    }
+    results
+}
+
+fn has_failed(node: &Node, id: NodeId) -> bool {
+    node.cluster.health.load().of(id).liveness == Liveness::Failed
+}
+
+fn spawn_on_nodes(
     node: &Node,
     filter: impl Fn(NodeId) -> bool,
     query: (&str, Args<'_>),
@@ -280,10 +313,6 @@ impl RemoteNode {
     ) -> PendingReply {
         let mut out = Vec::new();
         let live = coordinator.node.live.load();
-        let (user, password) = live.settings.peer_credentials();
-        if !password.is_empty() {
-            encode_command(&mut out, slotward_client::auth_command(user, password));
-        }
         let mut purpose = Purpose::FanOut;
         if coordinator.is_in_sync {
             purpose = Purpose::InSyncFanOut;
@@ -295,12 +324,13 @@ impl RemoteNode {
             vec![b"SLOTWARD", b"ASK", kind.as_bytes(), db.as_bytes(), slots.as_bytes()];
         args.extend(query.iter());
         encode_command(&mut out, args);
-        let count = 1 + usize::from(!password.is_empty()) + usize::from(coordinator.is_in_sync);
+        let count = 1 + usize::from(coordinator.is_in_sync);
         let bytes_max = live.data.string_bytes_max + SLOT_LIST_BYTES_MAX;
         let (sender, receiver) = oneshot::channel();
         coordinator.node.spawn_on(coordinator.worker, move |worker| async move {
             let node = worker.node.clone();
             let reply = self.request(&node, purpose, (&out, count, bytes_max), deadline).await;
+            let reply = refusals::track(Link::FanOut, (&self.host, self.port), reply);
             let reply = reply.inspect_err(|error| {
                 tracing::debug!(%error, node = %self.id, "fan-out query failed");
             });
@@ -324,16 +354,15 @@ impl RemoteNode {
             let exchange = async {
                 let stream = match cached.take() {
                     Some(stream) => stream,
-                    None => {
-                        let tls = node.network.security.cluster_tls(&node.live.load().settings);
-                        let stream =
-                            slotward_tls::connect(tls.as_deref(), &self.host, self.port).await?;
-                        node.verify_member(stream, &self.host, self.port).await?
-                    }
+                    None => self.connect(node).await?,
                 };
                 let mut client =
                     RespClient::new(stream, POLL_INTERVAL).with_max_reply_bytes(bytes_max);
                 let replies = client.pipeline(out, count).await?;
+                // Such a connection is not kept: the next one logs in as this node would now.
+                if let Some(refusal) = replies.iter().find_map(refusals::of_reply) {
+                    return Err(io::Error::other(refusal));
+                }
                 Ok((client.into_parts().0, replies))
             };
             match self.while_master(node, exchange, deadline).await {
@@ -353,8 +382,15 @@ impl RemoteNode {
         }
     }
 
+    async fn connect(&self, node: &Node) -> io::Result<Wire> {
+        let tls = node.network.security.cluster_tls(&node.live.load().settings);
+        let stream = slotward_tls::connect(tls.as_deref(), &self.host, self.port).await?;
+        let stream = node.verify_member(stream, &self.host, self.port).await?;
+        Ok(node.log_in(stream, Grant::Link(self.id)).await?.into_parts().0)
+    }
+
     /// Awaits `future` until the deadline, or until the node is no longer master of any requested
-    /// slot.
+    /// slot. Without slots, the wait also ends if the node fails.
     async fn while_master<T>(
         &self,
         node: &Node,
@@ -365,6 +401,9 @@ impl RemoteNode {
         loop {
             if let Ok(outcome) = timeout(POLL_INTERVAL, &mut future).await {
                 return outcome;
+            }
+            if self.slots.is_empty() && has_failed(node, self.id) {
+                return Err(io::ErrorKind::HostUnreachable.into());
             }
             let map = node.cluster.slot_map.load();
             let is_master = map.topology().shards.values().any(|shard| {

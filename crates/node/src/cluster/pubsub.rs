@@ -1,28 +1,33 @@
 //! Forwards published messages to the cluster's other nodes.
 //!
-//! Each node keeps a dedicated connection to every node it has messages for, as a plain RESP client
-//! with replies turned off. The connection is opened on the first message and reopened after a
-//! failure. Pub/sub and control traffic never share a connection.
+//! Each node keeps a dedicated connection to every node it has messages for, as a plain RESP client.
+//! The connection is opened on the first message and reopened after a failure. Each message has a
+//! reply, so that a refused one is noticed. Pub/sub and control traffic never share a connection.
 //!
 //! **Invariant:** each send buffer is bounded. Messages that do not fit, or whose node is
-//! unreachable, are dropped: pub/sub delivery is at most once.
+//! unreachable, are dropped and counted: delivery is at most once.
 
+use std::cell::RefCell;
+use std::collections::VecDeque;
+use std::convert::Infallible;
 use std::io;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use bytes::Bytes;
+use slotward_client::refusals::{self, Link};
 use slotward_node_base::platform::clock;
 use slotward_node_base::platform::stream::Stream;
 use slotward_node_base::services::pubsub::links::{Peer, count};
 use slotward_node_base::services::pubsub::message::Scope;
-use slotward_resp::encode_command;
+use slotward_resp::{ReplyScanner, encode_command};
 use slotward_types::{NodeId, slot_of};
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::execution::worker::Worker;
-use crate::node::Node;
+use crate::node::{Grant, Node};
 
 /// Send buffer limit per node when `cluster-link-sendbuf-limit` is 0.
 const SEND_BUFFER_BYTES_MAX: u64 = 64 << 20;
@@ -30,6 +35,12 @@ const SEND_BUFFER_BYTES_MAX: u64 = 64 << 20;
 const IO_TIMEOUT: Duration = Duration::from_secs(5);
 /// Delay between connection attempts.
 const RECONNECT_DELAY: Duration = Duration::from_millis(500);
+/// How long messages are kept for a node that denies the permission for them. The users or the
+/// cluster key may be on their way to it.
+const DENIAL_GRACE: Duration = Duration::from_secs(5);
+/// The delay between attempts during that time.
+const DENIAL_RETRY_DELAY: Duration = Duration::from_millis(100);
+const REPLY_BYTES_MAX: usize = 4096;
 
 /// Fans a message out to all nodes that may have subscribers: the whole cluster, or the shard.
 pub fn send(node: &Arc<Node>, scope: Scope, channel: &[u8], payload: &[u8]) {
@@ -88,8 +99,9 @@ fn send_to(node: &Arc<Node>, id: NodeId, command: &[u8]) {
 /// Drains a node's send buffer for as long as the node exists.
 async fn run(worker: Rc<Worker>, id: NodeId, peer: Arc<Peer>) {
     let node = worker.node.clone();
+    let mut denied_since = None;
     loop {
-        if peer.send_buffer.lock().is_empty() {
+        while peer.send_buffer.lock().is_empty() {
             peer.notify.notified().await;
         }
         let Some((host, port)) = address(&node, id) else {
@@ -97,18 +109,48 @@ async fn run(worker: Rc<Worker>, id: NodeId, peer: Arc<Peer>) {
             node.pubsub.links.peers.lock().remove(&id);
             return;
         };
-        let result = run_connection(&node, &host, port, &peer).await;
+        let connection = Connection {
+            node: &node,
+            peer: &peer,
+            address: (&host, port),
+            state: RefCell::default(),
+        };
+        let Err(error) = connection.run(id).await;
         peer.connected_at_ms.store(0, Ordering::Relaxed);
-        if let Err(error) = result {
-            tracing::debug!(%error, node = %id, "pub/sub link failed");
-            // Drop the backlog, which would be stale when the node returns.
-            let lost = std::mem::take(&mut *peer.send_buffer.lock());
-            if !lost.is_empty() {
-                node.pubsub.links.count_dropped(1);
-            }
-            tokio::time::sleep(RECONNECT_DELAY).await;
+        tracing::debug!(%error, node = %id, "pub/sub link failed");
+        let State { unanswered, denied, denial, has_delivered } = connection.state.into_inner();
+        let error = denial.unwrap_or_else(|| error.to_string());
+        refusals::record(Link::PubSub, (&host, port), &error);
+        let mut lost: u64 = unanswered.iter().map(|batch| message_count(batch)).sum();
+        let is_denied = !denied.is_empty();
+        if has_delivered || !is_denied {
+            denied_since = None;
         }
+        let delay = if is_denied
+            && denied_since.get_or_insert_with(Instant::now).elapsed() < DENIAL_GRACE
+        {
+            peer.send_buffer.lock().splice(..0, denied);
+            DENIAL_RETRY_DELAY
+        } else {
+            // Drop the backlog, which would be stale when the node returns.
+            let backlog = std::mem::take(&mut *peer.send_buffer.lock());
+            lost += message_count(&denied) + message_count(&backlog);
+            RECONNECT_DELAY
+        };
+        if lost > 0 {
+            node.pubsub.links.count_dropped(lost);
+        }
+        sleep(delay).await;
     }
+}
+
+/// The length of the first of these encoded messages.
+fn first_len(messages: &[u8]) -> Option<usize> {
+    ReplyScanner::default().scan(messages).ok()?
+}
+
+fn message_count(mut messages: &[u8]) -> u64 {
+    std::iter::from_fn(|| messages.split_off(..first_len(messages)?)).count() as u64
 }
 
 fn address(node: &Node, id: NodeId) -> Option<(String, u16)> {
@@ -117,37 +159,101 @@ fn address(node: &Node, id: NodeId) -> Option<(String, u16)> {
     map.topology().nodes.get(&id).map(|other| (other.host.clone(), other.port_for(use_tls)))
 }
 
-async fn run_connection(node: &Node, host: &str, port: u16, peer: &Peer) -> io::Result<()> {
-    let use_tls = node.live.load().settings.tls_cluster;
-    let stream = timeout(IO_TIMEOUT, node.connect_member(use_tls, host, port)).await??;
-    let mut client = node.log_in(stream).await?;
-    client.send(&["CLIENT", "REPLY", "OFF"]).await?;
-    let (stream, _) = client.into_parts();
-    peer.connected_at_ms.store(clock::unix_now().0, Ordering::Relaxed);
-    let mut sending = Vec::new();
-    loop {
-        std::mem::swap(&mut sending, &mut *peer.send_buffer.lock());
-        if sending.is_empty() {
-            tokio::select! {
-                () = peer.notify.notified() => {}
-                result = wait_for_close(&stream) => return result,
-            }
-            continue;
-        }
-        timeout(IO_TIMEOUT, stream.write_all(&sending)).await??;
-        sending = Vec::new();
-    }
+/// One connection to a node.
+struct Connection<'a> {
+    node: &'a Node,
+    peer: &'a Peer,
+    address: (&'a str, u16),
+    state: RefCell<State>,
 }
 
-/// Returns when the peer closes the connection. No data is expected from it.
-async fn wait_for_close(stream: &Stream) -> io::Result<()> {
-    loop {
-        stream.readable().await?;
-        match stream.try_read(&mut [0; 512]) {
-            Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
-            Ok(_) => {}
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-            Err(error) => return Err(error),
+#[derive(Default)]
+struct State {
+    /// The batches of messages that wait for their replies.
+    unanswered: VecDeque<Bytes>,
+    /// The messages that the connection's user was not allowed to send. A new login may be.
+    denied: Vec<u8>,
+    /// The error for them. Once it is set, no more messages are sent.
+    denial: Option<String>,
+    has_delivered: bool,
+}
+
+impl Connection<'_> {
+    async fn run(&self, id: NodeId) -> io::Result<Infallible> {
+        let node = self.node;
+        let (host, port) = self.address;
+        let use_tls = node.live.load().settings.tls_cluster;
+        let stream = timeout(IO_TIMEOUT, node.connect_member(use_tls, host, port)).await??;
+        let (stream, _) = node.log_in(stream, Grant::Link(id)).await?.into_parts();
+        self.peer.connected_at_ms.store(clock::unix_now().0, Ordering::Relaxed);
+        tokio::select! {
+            // Read first, so that a connection that has been closed gets no more messages.
+            biased;
+            result = self.read_replies(&stream) => result,
+            result = self.write_messages(&stream) => result,
+        }
+    }
+
+    async fn write_messages(&self, stream: &Stream) -> io::Result<Infallible> {
+        while self.state.borrow().denial.is_none() {
+            let batch = Bytes::from(std::mem::take(&mut *self.peer.send_buffer.lock()));
+            if batch.is_empty() {
+                self.peer.notify.notified().await;
+                continue;
+            }
+            self.state.borrow_mut().unanswered.push_back(batch.clone());
+            timeout(IO_TIMEOUT, stream.write_all(&batch)).await??;
+        }
+        // The reader ends the connection at the last reply.
+        sleep(IO_TIMEOUT).await;
+        Err(io::ErrorKind::TimedOut.into())
+    }
+
+    async fn read_replies(&self, stream: &Stream) -> io::Result<Infallible> {
+        let mut input = Vec::new();
+        let mut chunk = vec![0; REPLY_BYTES_MAX];
+        loop {
+            stream.readable().await?;
+            match stream.try_read(&mut chunk) {
+                Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
+                Ok(len) => input.extend_from_slice(&chunk[..len]),
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => continue,
+                Err(error) => return Err(error),
+            }
+            // Each reply is an integer or an error, and so one line.
+            let complete = memchr::memrchr(b'\n', &input).map_or(0, |at| at + 1);
+            for reply in input[..complete].split_inclusive(|byte| *byte == b'\n') {
+                self.on_reply(reply)?;
+            }
+            input.drain(..complete);
+            if input.len() > REPLY_BYTES_MAX {
+                return Err(io::Error::other("it sent an unexpected reply"));
+            }
+            tokio::task::consume_budget().await;
+        }
+    }
+
+    fn on_reply(&self, reply: &[u8]) -> io::Result<()> {
+        let mut state = self.state.borrow_mut();
+        let unexpected = || io::Error::other("it sent an unexpected reply");
+        let batch = state.unanswered.front_mut().ok_or_else(unexpected)?;
+        let message = batch.split_to(first_len(batch).expect("a batch has whole messages"));
+        state.unanswered.pop_front_if(|batch| batch.is_empty());
+        match reply.strip_prefix(b"-").map(String::from_utf8_lossy) {
+            Some(error) if refusals::is_refusal(&error) => {
+                state.denied.extend_from_slice(&message);
+                state.denial = Some(error.into_owned());
+            }
+            Some(_) => self.node.pubsub.links.count_dropped(1),
+            None if state.has_delivered => {}
+            None => {
+                state.has_delivered = true;
+                refusals::clear(Link::PubSub, self.address);
+            }
+        }
+        match state.denial.is_some() && state.unanswered.is_empty() {
+            true => Err(io::ErrorKind::PermissionDenied.into()),
+            false => Ok(()),
         }
     }
 }

@@ -10,6 +10,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use slotward_acl::{AclRequest, DEFAULT_USER, User};
+use slotward_client::refusals;
 use slotward_commands::{CmdError, Registry};
 use slotward_encryption::key_store;
 use slotward_node_base::services::acl::draft::Draft;
@@ -213,6 +214,7 @@ pub(crate) async fn apply_cluster_users(node: &Arc<Node>, shared: SharedState) {
             let requester = node.acl.requester.swap(0, Ordering::Relaxed);
             node.acl.apply_changes(node.commands.registry(), &node.clients, requester, changes);
             node.acl.version.store(shared.version, Ordering::Release);
+            refusals::forget_all();
         }
         disconnect_denied_subscribers(node, true).await;
         // The receiver is dropped at shutdown.

@@ -4,14 +4,28 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::atomic::Ordering;
 
-use slotward_auth::{Challenge, Credentials, Mode};
+use slotward_acl::DEFAULT_USER;
+use slotward_auth::{Challenge, Credentials, LoginScope, Mode};
 use slotward_client::RespClient;
 use slotward_node_base::platform::stream::Stream;
 use slotward_node_base::services::secret_record;
+use slotward_resp::Value;
 use slotward_topology::SharedState;
+use slotward_types::NodeId;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::{Node, REPLY_TIMEOUT};
+
+/// The permissions that a connection to another node asks for, besides those of `masteruser`.
+#[derive(Debug, Clone, Copy)]
+pub enum Grant {
+    /// None, because the other server is no member.
+    None,
+    /// Those for joining the other node's cluster or group.
+    Join,
+    /// Those of a member, at the node with this ID.
+    Link(NodeId),
+}
 
 impl Node {
     /// Records the secrets in effect. Call when the cluster's users or settings have changed.
@@ -74,6 +88,38 @@ impl Node {
                 && self.acl.is_default_nopass()
                 && !settings.tls_cluster,
         });
+    }
+
+    /// Wraps a connection to another node in a client, and logs in as `masteruser`. If that user is
+    /// restricted, also proves that this node is a member.
+    ///
+    /// # Errors
+    /// When the connection breaks, or the node refuses the password. If it refuses the proof, the
+    /// user's own permissions may still be enough, and otherwise a later error names the missing one.
+    pub async fn log_in<S>(&self, stream: S, grant: Grant) -> io::Result<RespClient<S>>
+    where
+        S: AsyncRead + AsyncWrite + Unpin,
+    {
+        let settings = self.live.load().settings.clone();
+        let mut client = RespClient::new(stream, REPLY_TIMEOUT);
+        let (user, password) = settings.peer_credentials();
+        if let Some(refusal) = client.log_in(user, password).await? {
+            return Err(io::Error::new(io::ErrorKind::PermissionDenied, refusal));
+        }
+        let account = self.acl.account(if password.is_empty() { DEFAULT_USER } else { user });
+        if account.is_some_and(|it| it.unlimited.load(Ordering::Relaxed)) {
+            return Ok(client);
+        }
+        let (name, scope) = match &grant {
+            Grant::None => return Ok(client),
+            Grant::Join => (b"JOIN", LoginScope::Join),
+            Grant::Link(id) => (b"LINK", LoginScope::Link(id.as_bytes())),
+        };
+        if let Value::Bulk(challenge) = client.request(&["SLOTWARD", "MEMBER"]).await? {
+            let proof = scope.prove(&self.network.security.keyring, &challenge).await;
+            client.request(&[&b"SLOTWARD"[..], b"MEMBER", name, &proof]).await?;
+        }
+        Ok(client)
     }
 
     /// Connects to a node of the topology and verifies its identity.

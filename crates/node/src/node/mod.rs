@@ -26,7 +26,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use slotward_client::RespClient;
+use slotward_client::refusals;
 use slotward_commands::{CommandId, Expiration, parse_integer};
 use slotward_config::{Config, Settings};
 use slotward_indexer::Search;
@@ -62,6 +62,7 @@ use crate::execution::worker::{Inbox, Job, Worker};
 use crate::node::cluster_change::ControlPlane;
 use crate::node::feature::Feature;
 use crate::node::live::{LiveSettings, database_count};
+pub use crate::node::member_auth::Grant;
 use crate::node::memory::MemoryState;
 use crate::node::role::{RoleView, RoleWord};
 use crate::node::subsystems::{
@@ -478,22 +479,10 @@ impl Node {
         self.network.security.connect(&source, use_tls, (host, port)).await
     }
 
-    /// Wraps a connection to another node in a client, and authenticates with the inter-node
-    /// password if there is one.
-    ///
-    /// # Errors
-    /// When the connection breaks, or the node refuses the password.
-    pub async fn log_in(&self, stream: Stream) -> io::Result<RespClient<Stream>> {
-        let settings = self.live.load().settings.clone();
-        let mut client = RespClient::new(stream, REPLY_TIMEOUT);
-        let (user, password) = settings.peer_credentials();
-        match client.log_in(user, password).await? {
-            Some(refusal) => Err(io::Error::new(io::ErrorKind::PermissionDenied, refusal)),
-            None => Ok(client),
-        }
-    }
-
     fn replace_live(&self, config: &Config, machine: Machine) {
+        if self.live.load().settings.peer_credentials() != config.settings().peer_credentials() {
+            refusals::forget_all();
+        }
         let inherited = self.inherited_settings.lock();
         self.live.store(Arc::new(LiveSettings::new(
             config.settings().clone(),

@@ -5,6 +5,7 @@ use std::os::unix::net::UnixStream;
 use std::sync::atomic::Ordering;
 
 use slotward_client::RespClient;
+use slotward_client::refusals::{self, Link};
 use slotward_node_base::platform::stream::{AcceptedSocket, Stream};
 use slotward_node_base::services::proxy::{Endpoint, Upstream};
 use slotward_resp::{KnownError, Value};
@@ -15,7 +16,7 @@ use tokio::time::timeout;
 use super::RETRY_TIMEOUT;
 use crate::execution::in_sync::WriteAcks;
 use crate::execution::worker::{Access, Job, Worker};
-use crate::node::Node;
+use crate::node::{Grant, Node};
 
 /// These detect a partition between two nodes that both still reach the sentinels.
 const KEEPALIVE_SECONDS: u32 = 6;
@@ -37,7 +38,7 @@ pub(super) async fn open_member(worker: &Worker, id: NodeId) -> io::Result<RespC
         true => connect_locally(worker)?,
         false => connect(node, &Upstream::Member(id)).await?,
     };
-    node.log_in(stream).await
+    node.log_in(stream, Grant::Link(id)).await
 }
 
 /// Opens a link to a cluster node.
@@ -46,15 +47,14 @@ pub(super) async fn open_link(
     owner: NodeId,
     options: &LinkOptions,
 ) -> io::Result<Stream> {
-    let mut client = open_member(worker, owner).await?;
-    let staleness = options.staleness_max.map_or(0, |limit| limit.0).to_string();
-    act_as(
-        &mut client,
-        &options.user,
-        &["", options.endpoint.name(), options.write_acks.name(), &staleness],
-    )
-    .await?;
-    Ok(client.into_parts().0)
+    let open = async {
+        let mut client = open_member(worker, owner).await?;
+        let staleness = options.staleness_max.map_or(0, |limit| limit.0).to_string();
+        let rest = ["", options.endpoint.name(), options.write_acks.name(), &staleness];
+        act_as(&mut client, &options.user, &rest).await?;
+        Ok(client.into_parts().0)
+    };
+    track(&worker.node, Link::Proxy, &Upstream::Member(owner), open.await)
 }
 
 /// Opens the connection for one client of a non-clustered group. Unless `user` is set, the client
@@ -66,7 +66,11 @@ pub(super) async fn open_relay(
     user: &[u8],
     address: &str,
 ) -> io::Result<Stream> {
-    let mut client = node.log_in(connect(node, upstream).await?).await?;
+    let grant = match upstream {
+        Upstream::Member(id) => Grant::Link(*id),
+        Upstream::Local | Upstream::Address(..) => Grant::None,
+    };
+    let mut client = node.log_in(connect(node, upstream).await?, grant).await?;
     match act_as(&mut client, user, &[address, endpoint.name()]).await {
         // During a rolling upgrade, an older master serves the client under the entry's address.
         Err(error)
@@ -128,7 +132,7 @@ fn uses_tls(node: &Node) -> bool {
     if settings.cluster_enabled { settings.tls_cluster } else { settings.tls_replication }
 }
 
-fn address_of(node: &Node, upstream: &Upstream) -> Option<(String, u16)> {
+pub(super) fn address_of(node: &Node, upstream: &Upstream) -> Option<(String, u16)> {
     match upstream {
         Upstream::Local => None,
         Upstream::Address(host, port) => Some((host.clone(), *port)),
@@ -139,6 +143,19 @@ fn address_of(node: &Node, upstream: &Upstream) -> Option<(String, u16)> {
                 .get(id)
                 .map(|other| (other.host.clone(), other.port_for(uses_tls(node))))
         }
+    }
+}
+
+/// Records whether a node has refused a link.
+pub(super) fn track<T>(
+    node: &Node,
+    link: Link,
+    upstream: &Upstream,
+    result: io::Result<T>,
+) -> io::Result<T> {
+    match address_of(node, upstream) {
+        Some((host, port)) => refusals::track(link, (&host, port), result),
+        None => result,
     }
 }
 

@@ -5,6 +5,7 @@ use std::io;
 use std::sync::atomic::{Ordering, fence};
 use std::time::Duration;
 
+use slotward_client::refusals::Link;
 use slotward_node_base::platform::clock;
 use slotward_node_base::platform::stream::Stream;
 use slotward_node_base::services::clients::{Client, mark};
@@ -125,7 +126,7 @@ async fn find_upstream(
                 *last_error = format!("This node's replication link to {host}:{port} is down");
             }
             Some(upstream) => tokio::select! {
-                result = connect::open_relay(node, &upstream, endpoint, user, &address) => match result {
+                result = connect::open_relay(node, &upstream, endpoint, user, &address) => match connect::track(node, Link::Proxy, &upstream, result) {
                     Ok(link) => return Some((upstream, link)),
                     Err(error) => {
                         *last_error = connect::describe_failure(node, &upstream, &error);

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use slotward_client::refusals::{self, Link};
 use slotward_failover::NodeEvent;
 use slotward_node_base::platform::clock;
 use slotward_node_base::platform::random::random_id;
@@ -323,7 +324,12 @@ impl Follower {
             {
                 handover.on_reply(grant.is_ok());
             }
+            let master = (self.target.host.as_str(), self.target.port);
+            if grant.is_err() {
+                refusals::record(Link::Replication, master, &String::from_utf8_lossy(&line));
+            }
             if let Some(grant) = grant? {
+                refusals::clear(Link::Replication, master);
                 return Ok(grant);
             }
         }

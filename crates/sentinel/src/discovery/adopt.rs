@@ -6,6 +6,7 @@ use std::io;
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
+use slotward_client::refusals::{self, Link};
 use slotward_redis_sentinel::{Report, Role, Survey};
 use slotward_resp::Value;
 use slotward_topology::{Fitness, Phase, Shard, Topology};
@@ -102,7 +103,10 @@ impl Discovery {
         (host, port): &Address,
         sentinels: &[String],
     ) -> io::Result<()> {
-        let mut link = link::open(host, *port, monitor).await?;
+        let peer = (host.as_str(), *port);
+        let on_error =
+            |error: &io::Error| refusals::record(Link::Adoption, peer, &error.to_string());
+        let mut link = link::open(host, *port, monitor).await.inspect_err(on_error)?;
         // A server without a password accepts any for a named user. It refuses the short form of AUTH.
         if monitor.user == b"default"
             && self.group.nodes_have_passwords()
@@ -110,16 +114,23 @@ impl Discovery {
         {
             return Err(io::Error::other("it has no password, and the other nodes have one"));
         }
+        let mut denial = None;
         if !monitor.password.is_empty() {
             // The node may know only the hash of this password. Older versions reply with an error.
-            link.request(&[&b"SLOTWARD"[..], b"INVITE", &monitor.password]).await?;
+            let reply = link.request(&[&b"SLOTWARD"[..], b"INVITE", &monitor.password]).await?;
+            denial = refusals::of_reply(&reply).map(str::to_owned);
         }
         let is_configured = (&monitor.host, monitor.port) == (host, *port);
         let announced = if is_configured && self.announce_hostnames { host.as_str() } else { "" };
         let group = group.to_string();
         let mut argv = vec!["SLOTWARD", subcommand, &group, &monitor.name, announced];
         argv.extend(sentinels.iter().map(String::as_str));
-        match link.request(&argv).await? {
+        let reply = link.request(&argv).await?;
+        match refusals::of_reply(&reply).or(denial.as_deref()) {
+            Some(refusal) => refusals::record(Link::Adoption, peer, refusal),
+            None => refusals::clear(Link::Adoption, peer),
+        }
+        match reply {
             Value::Error(text) => Err(io::Error::other(text)),
             _ => Ok(()),
         }

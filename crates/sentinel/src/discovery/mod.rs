@@ -20,8 +20,9 @@ use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
 
+use slotward_client::refusals::{self, Link};
 use slotward_redis_sentinel::Address;
-use slotward_resp::{KnownError, Value};
+use slotward_resp::{ErrorCode, KnownError, Value};
 use slotward_tasks::Ticker;
 use tokio::task::JoinHandle;
 
@@ -37,7 +38,7 @@ use hello::Hello;
 const HELLO_INTERVAL: Duration = Duration::from_millis(300);
 const SETTLED_HELLO_INTERVAL: Duration = Duration::from_secs(2);
 const RECONNECT_DELAY: Duration = Duration::from_millis(500);
-/// Retry delay for a server without `SLOTWARD HELLO`, which may be replaced later.
+/// Retry delay for a server that lacks or denies `SLOTWARD HELLO`, which may change later.
 const UNSUPPORTED_RETRY_DELAY: Duration = Duration::from_secs(5);
 /// Interval between checks for changes to the set of monitored groups.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -133,7 +134,12 @@ impl Discovery {
                     log.info(|| {
                         format!("cannot discover sentinels through {address} ({name}): {error}")
                     });
-                    RECONNECT_DELAY
+                    let error = error.to_string();
+                    refusals::record(Link::Discovery, (&address.host, address.port), &error);
+                    match ErrorCode::of(&error) {
+                        ErrorCode::NoPerm => UNSUPPORTED_RETRY_DELAY,
+                        _ => RECONNECT_DELAY,
+                    }
                 }
             };
             tokio::time::sleep(delay).await;
@@ -148,6 +154,7 @@ impl Discovery {
         rendezvous: Rendezvous,
         address: &Address,
     ) -> io::Result<Duration> {
+        let peer = (address.host.as_str(), address.port);
         let mut link = link::open(&address.host, address.port, monitor).await?;
         while self.watched.is_adoptable(&monitor.name)
             && self.address(monitor, rendezvous).await.as_ref() == Some(address)
@@ -155,10 +162,12 @@ impl Discovery {
             let hello = self.hello(monitor).await.to_string();
             match link.request(&["SLOTWARD", "HELLO", &hello]).await? {
                 Value::Error(text) if KnownError::UnknownCommand.matches(&text) => {
+                    refusals::clear(Link::Discovery, peer);
                     return Ok(UNSUPPORTED_RETRY_DELAY);
                 }
                 Value::Error(text) => return Err(io::Error::other(text)),
                 reply => {
+                    refusals::clear(Link::Discovery, peer);
                     for text in
                         reply.as_array().unwrap_or_default().iter().filter_map(Value::as_str)
                     {

@@ -460,7 +460,9 @@ fn info_server(call: &Call<'_>) -> String {
     let configs = call.server.tls.as_ref().and_then(|tls| tls.configs());
     let expiry =
         configs.map(|configs| ("slotward_tls_certificate_expires", configs.expires_at.to_string()));
-    section("Server", &fields.into_iter().chain(expiry).collect::<Vec<_>>())
+    let refused = slotward_client::refusals::info();
+    let refused = refused.iter().map(|(name, value)| (name.as_str(), value.clone()));
+    section("Server", &fields.into_iter().chain(expiry).chain(refused).collect::<Vec<_>>())
 }
 
 fn info_clients(call: &Call<'_>) -> String {

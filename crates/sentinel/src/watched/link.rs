@@ -6,11 +6,12 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use slotward_client::RespClient;
+use slotward_client::refusals::{self, Link};
 use slotward_config::Config;
 use slotward_redis_sentinel::{
     Address, CHANNEL, Destination, Event, LinkAddresses, LinkId, RequestKind,
 };
-use slotward_resp::{ErrorCode, Value};
+use slotward_resp::Value;
 use slotward_tls::{Tls, Wire};
 use tokio::sync::mpsc::UnboundedReceiver;
 
@@ -53,12 +54,17 @@ pub(super) async fn run(
     mut requests: UnboundedReceiver<(RequestKind, Vec<String>)>,
 ) -> io::Result<()> {
     let mut link = link::connect(&address.host, address.port, tls.as_deref()).await?;
-    handshake(&mut link, &login, is_pubsub).await?;
+    let peer = (address.host.as_str(), address.port);
+    let on_error = |error: &str| refusals::record(Link::Monitoring, peer, error);
+    let greeted = handshake(&mut link, &login, is_pubsub).await;
+    greeted.inspect_err(|error| on_error(&error.to_string()))?;
+    refusals::clear_login(Link::Monitoring, peer);
     let socket = link.stream().socket();
     let ip = |end: SocketAddr| end.ip().to_canonical().to_string();
     let addresses =
         LinkAddresses { local: ip(socket.local_addr()?), remote: ip(socket.peer_addr()?) };
     if is_pubsub && let Value::Error(text) = link.request(&["SUBSCRIBE", CHANNEL]).await? {
+        on_error(&text);
         return Err(io::Error::other(text));
     }
     watched.step(Event::Opened(id, addresses));
@@ -72,6 +78,9 @@ pub(super) async fn run(
             }
             value = link.read() => {
                 let value = value?;
+                if let Value::Error(text) = &value {
+                    on_error(text);
+                }
                 if is_pubsub {
                     if let [_, _, text] = value.as_array().unwrap_or_default()
                         && let Some(text) = text.as_str()
@@ -95,15 +104,12 @@ async fn handshake(
     Login { user, password }: &Login,
     is_pubsub: bool,
 ) -> io::Result<()> {
-    let _refusal = link.log_in(user, password).await?;
+    let refusal = link.log_in(user, password).await?;
     let name = if is_pubsub { "sentinel-pubsub" } else { "sentinel-cmd" };
     link.request(&["CLIENT", "SETNAME", name]).await?;
     match link.request(&["PING"]).await? {
-        Value::Error(text)
-            if ErrorCode::of(&text) == ErrorCode::NoAuth
-                || ErrorCode::of(&text) == ErrorCode::NoPerm =>
-        {
-            Err(io::Error::other(text))
+        Value::Error(text) if refusals::is_refusal(&text) => {
+            Err(io::Error::other(refusal.unwrap_or(text)))
         }
         _ => Ok(()),
     }

@@ -85,6 +85,18 @@ impl Account {
         })
     }
 
+    /// The internal user of a link from a node that has proved its membership.
+    pub fn member(registry: &Registry) -> Arc<Account> {
+        Account::new(b"(member)", User::unlimited(registry))
+    }
+
+    /// The internal user of a node that has proved that it may join.
+    pub fn joiner(registry: &Registry) -> Arc<Account> {
+        let rules =
+            ["+slotward|meet", "+slotward|bus", "+slotward|group", "+cluster|info", "+info"];
+        Account::new(b"(joiner)", User::with_all_keys(registry, &rules))
+    }
+
     fn set_user(&self, user: User) {
         let unlimited = user.is_unlimited();
         // The flag must never be set while the permissions are restricted.

@@ -20,7 +20,7 @@ use tokio::time::timeout;
 
 use super::streams::Sentinel;
 use super::{SentinelGroup, changes, release};
-use crate::node::Node;
+use crate::node::{Grant, Node};
 
 /// Timeout for querying all sentinels in parallel. The requester waits for two seconds.
 const QUERY_TIMEOUT: Duration = Duration::from_millis(900);
@@ -138,7 +138,7 @@ async fn shares_group(
     let request = async {
         let use_tls = node.live.load().settings.tls_replication;
         let stream = node.connect(use_tls, host, port).await?;
-        node.log_in(stream).await?.request_text(&["SLOTWARD", "GROUP"]).await
+        node.log_in(stream, Grant::Join).await?.request_text(&["SLOTWARD", "GROUP"]).await
     };
     let reply = timeout(QUERY_TIMEOUT, request).await;
     reply.is_ok_and(|reply| reply.is_ok_and(|reply| reply == group_line(sentinel_group)))

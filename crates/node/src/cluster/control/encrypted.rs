@@ -6,7 +6,7 @@ use slotward_encryption::{Policy, key_store};
 use slotward_resp::info::field;
 use tokio::time::timeout;
 
-use crate::node::Node;
+use crate::node::{Grant, Node};
 
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -55,7 +55,7 @@ fn has_peers(node: &Node) -> bool {
 async fn query(node: &Node, host: &str, port: u16) -> Option<Side> {
     let use_tls = node.live.load().settings.tls_cluster;
     let stream = node.connect(use_tls, host, port).await.ok()?;
-    let mut peer = node.log_in(stream).await.ok()?;
+    let mut peer = node.log_in(stream, Grant::Join).await.ok()?;
     let info = peer.request_text(&["INFO", "encryption", "keyspace"]).await.ok()?;
     let cluster = peer.request_text(&["CLUSTER", "INFO"]).await.ok()?;
     Some(Side {

@@ -19,6 +19,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use parking_lot::Mutex;
+use slotward_client::refusals::{self, Link};
 use slotward_config::{SentinelAddress, Settings};
 use slotward_failover::Entry;
 use slotward_node_base::platform::clock;
@@ -39,7 +40,7 @@ use super::{
     registration,
 };
 use crate::cluster::control::Control;
-use crate::node::Node;
+use crate::node::{Grant, Node};
 
 /// Maximum time to retry a node that is itself joining a group.
 const BUSY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -222,7 +223,7 @@ async fn is_registered(node: &Node, host: &str, port: u16) -> bool {
 async fn query_id(node: &Node, host: &str, port: u16) -> Option<NodeId> {
     let query = async {
         let stream = node.connect(node.live.load().settings.tls_cluster, host, port).await.ok()?;
-        let mut peer = node.log_in(stream).await.ok()?;
+        let mut peer = node.log_in(stream, Grant::Join).await.ok()?;
         let reply = peer.request_text(&["SLOTWARD", "BUS"]).await.ok()?;
         reply.split_once(' ')?.0.parse::<NodeId>().ok()
     };
@@ -284,11 +285,13 @@ async fn join_with(
     let stream = connecting.await.map_err(std::io::Error::from)??;
     let to_join_error = |error: std::io::Error| JoinError::Refused(error.to_string());
     let ip = stream.addresses()?.1.ip().to_string();
-    let mut peer = node.log_in(stream).await.map_err(to_join_error)?;
+    let login = refusals::track(Link::Join, (host, port), node.log_in(stream, Grant::Join).await);
+    let mut peer = login.map_err(to_join_error)?;
     let me = node.cluster.slot_map.load().me().ok_or_else(|| NODE_STOPPING.to_owned())?.to_string();
     let mut argv = vec!["SLOTWARD".to_owned(), "MEET".to_owned(), me, ip];
     argv.extend(own_group.iter().flat_map(|group| group.to_args(node)));
-    let reply = peer.request_text(&argv).await.map_err(to_join_error)?;
+    let reply = refusals::track(Link::Join, (host, port), peer.request_text(&argv).await);
+    let reply = reply.map_err(to_join_error)?;
     if reply == MYSELF {
         return Ok(JoinOutcome::Myself);
     }

@@ -73,10 +73,8 @@ impl HasVersion {
         let health = health(node);
         let is_online = |id| health.of(id).liveness == Liveness::Online;
         let deadline = Instant::now() + PROPAGATION_TIMEOUT;
-        for reply in query_nodes(node, is_online, (Self::KIND, args.as_args()), deadline) {
-            // The change is committed regardless of the result.
-            let _result = reply.await;
-        }
+        // The change is committed regardless of the results.
+        query_nodes::<Self>(node, is_online, args.as_args(), deadline).await;
     }
 }
 

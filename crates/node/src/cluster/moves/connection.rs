@@ -7,6 +7,7 @@ use std::io;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
+use slotward_client::refusals::{self, Link};
 use slotward_encryption::{Policy, key_store};
 use slotward_failover::MoveEvent;
 use slotward_node_base::platform::stream::Stream;
@@ -17,7 +18,7 @@ use tokio::time::timeout;
 
 use super::source::Job;
 use super::wire;
-use crate::node::Node;
+use crate::node::{Grant, Node};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Writing this much counts as progress. Less may only have reached the socket's buffer.
@@ -44,9 +45,12 @@ impl<'j> TargetConnection<'j> {
         let host = &to.host;
         let port = to.port_for(use_tls);
         let stream = timeout(CONNECT_TIMEOUT, node.connect_member(use_tls, host, port)).await??;
-        let mut target = node.log_in(stream).await?;
+        let on_error = |error: &io::Error| {
+            refusals::record(Link::SlotMove, (host, port), &error.to_string());
+        };
+        let mut target = node.log_in(stream, Grant::Link(to.id)).await.inspect_err(on_error)?;
         if key_store().keys().policy() == Policy::Required {
-            let info = target.request_text(&["INFO", "encryption"]).await;
+            let info = target.request_text(&["INFO", "encryption"]).await.inspect_err(on_error);
             let info = info.context("cannot ask whether the target encrypts its files")?;
             if field(&info, "encryption_enabled") != Some("1") {
                 bail!(
@@ -68,7 +72,7 @@ impl<'j> TargetConnection<'j> {
             job.from.node.to_string(),
             job.from.incarnation.0.to_string(),
         ];
-        target.request_text(&argv).await?;
+        refusals::track(Link::SlotMove, (host, port), target.request_text(&argv).await)?;
         let (stream, unread) = target.into_parts();
         Ok(TargetConnection { node, job, stream, accepts_pieces, unread })
     }

@@ -8,6 +8,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use slotward_client::RespClient;
+use slotward_client::refusals::{self, Link};
 use slotward_node_base::platform::stream::Stream;
 use slotward_node_base::services::feeds::{MessageReader, Outbox};
 use slotward_node_base::services::proxy::Upstream;
@@ -148,6 +149,9 @@ impl Receiver {
         match client.request(&["SLOTWARD", "FEED"]).await? {
             Value::Integer(id) => {
                 self.refusal.take();
+                if let Some((host, port)) = self.address(hub) {
+                    refusals::clear(Link::Feed, (&host, port));
+                }
                 Ok((client, FeedId::new(id.unsigned_abs())))
             }
             Value::Error(text) if KnownError::Unsupported.matches(&text) => {
@@ -158,7 +162,14 @@ impl Receiver {
         }
     }
 
+    fn address(&self, hub: &Hub) -> Option<(String, u16)> {
+        connect::address_of(&hub.worker.node, &Upstream::Member(self.id))
+    }
+
     fn on_refused(&self, hub: &Hub, reason: &str) -> io::Error {
+        if let Some((host, port)) = self.address(hub) {
+            refusals::record(Link::Feed, (&host, port), reason);
+        }
         let name = connect::name_of(&hub.worker.node, &Upstream::Member(self.id));
         let refusal = format!("{name} sends no notifications or invalidations: {reason}");
         if self.refusal.replace(Some(refusal.clone())).is_none() {
