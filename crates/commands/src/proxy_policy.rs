@@ -11,8 +11,10 @@ pub enum ProxyPolicy {
     AllMasters(ReplyMerge),
     /// Runs at every master, and at the replicas that are reachable.
     AllNodes,
-    /// Counts or lists the keys of all shards.
-    Keyspace,
+    /// Counts or lists the keys or subscribers of all nodes, which the entry node asks.
+    FanOut,
+    /// Describes the entry node. Outside a transaction or script, it asks the others for totals.
+    EntryWithTotals,
     /// Concerns the connection or the entry node itself.
     Entry,
     /// Runs at the entry node, or wherever its transaction runs.
@@ -38,7 +40,7 @@ pub enum ProxyPolicy {
 impl ProxyPolicy {
     /// Whether running the command on one node would give a partial result.
     pub fn involves_all_shards(self) -> bool {
-        matches!(self, ProxyPolicy::AllMasters(_) | ProxyPolicy::AllNodes | ProxyPolicy::Keyspace)
+        matches!(self, ProxyPolicy::AllMasters(_) | ProxyPolicy::AllNodes | ProxyPolicy::FanOut)
     }
 
     /// Whether the command may be part of a transaction that is forwarded.

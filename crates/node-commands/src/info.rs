@@ -5,9 +5,9 @@ use std::fmt::Write;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use slotward_client::refusals;
 use slotward_commands::CommandId;
 use slotward_encryption::key_store;
-use slotward_keyspace::DbIndex;
 use slotward_node::Node;
 use slotward_node::node::live::LiveSettings;
 use slotward_node_base::platform::clock::CpuSeconds;
@@ -23,33 +23,34 @@ use slotward_topology::Viewpoint;
 use slotward_types::REDIS_VERSION;
 
 use crate::info_value::Value::{self, Decimal, HumanBytes};
+use crate::key_counts::{KeyCounts, ttl_samples};
 use crate::{VERSION, module};
 
 /// Lazily computed node statistics, shared by all fields of one reply.
 struct InfoSnapshot<'n> {
     node: &'n Arc<Node>,
     live: Arc<LiveSettings>,
-    port: PortKind,
+    port: PortKind<'n>,
     totals: OnceCell<Totals>,
     memory: OnceCell<memory::Usage>,
     clients: OnceCell<ClientTotals>,
-    ttl_samples: OnceCell<Vec<TtlSample>>,
 }
 
 /// The kind of port through which a client is connected.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub enum PortKind {
+#[derive(Clone, Copy)]
+pub enum PortKind<'a> {
     /// The client port.
     Direct,
-    /// A cluster's proxy port, which looks like a single master.
-    ClusterProxy,
+    /// A cluster's proxy port, which looks like a single master. With the key counts of all
+    /// shards, if they have been asked.
+    ClusterProxy(Option<&'a [KeyCounts]>),
     /// The proxy port of this node, or of another in its group.
     GroupProxy,
 }
 
 impl InfoSnapshot<'_> {
     fn is_cluster(&self) -> bool {
-        self.node.is_cluster() && self.port != PortKind::ClusterProxy
+        self.node.is_cluster() && !matches!(self.port, PortKind::ClusterProxy(_))
     }
 
     fn totals(&self) -> &Totals {
@@ -73,17 +74,6 @@ impl InfoSnapshot<'_> {
     fn awaited_keys(&self) -> (usize, usize) {
         // Counting locks every shard of the watch table.
         if self.clients().blocked == 0 { (0, 0) } else { self.node.keyspace.awaited_keys() }
-    }
-
-    /// Sampled TTL statistics, per database.
-    fn ttl_samples(&self) -> &[TtlSample] {
-        self.ttl_samples.get_or_init(|| {
-            self.node.housekeeping.expiry.samples.get(
-                self.node.keyspace,
-                clock::unix_now(),
-                &self.live.data.limits,
-            )
-        })
     }
 
     /// Replication traffic in bytes, as [in, out].
@@ -131,14 +121,19 @@ const SECTIONS: &[Section] = &[
         body: Body::Lines(persistence),
     },
     Section { name: "threads", title: "Threads", by_default: true, body: Body::Lines(threads) },
-    Section { name: "stats", title: "Stats", by_default: true, body: Body::Fields(STATS) },
+    Section {
+        name: "stats",
+        title: "Stats",
+        by_default: true,
+        body: Body::FieldsThenLines(STATS, refused_links),
+    },
     Section {
         name: "replication",
         title: "Replication",
         by_default: true,
         body: Body::Lines(|info, out| match info.port {
             PortKind::Direct => slotward_node::replication::info(info.node, out),
-            PortKind::ClusterProxy => out.push_str("role:master\r\nconnected_slaves:0\r\n"),
+            PortKind::ClusterProxy(_) => out.push_str("role:master\r\nconnected_slaves:0\r\n"),
             PortKind::GroupProxy => {
                 slotward_node::replication::info(info.node, out);
                 out.push_str("slotward_proxied:1\r\n");
@@ -231,11 +226,25 @@ const SEARCH: &str = "search";
 const DEBUG: &str = "debug";
 const HISTORY: &str = "history";
 
+impl Section {
+    fn is_among(&self, requested: &[String]) -> bool {
+        let has = |name: &str| requested.iter().any(|requested| requested == name);
+        let is_opt_in = [DEBUG, HISTORY, slotward_metrics::SECTION].contains(&self.name);
+        has(self.name)
+            || (!is_opt_in && (has("all") || has("everything")))
+            || (self.name == SEARCH && has("modules"))
+            || (self.by_default && (requested.is_empty() || has("default")))
+    }
+}
+
+/// Whether these arguments of `INFO` select the section with this name.
+pub(crate) fn includes(requested: &[String], name: &str) -> bool {
+    SECTIONS.iter().any(|section| section.name == name && section.is_among(requested))
+}
+
 /// Renders the requested sections, or the default ones if none are requested.
-pub fn render(node: &Arc<Node>, requested: &[String], port: PortKind) -> String {
+pub fn render(node: &Arc<Node>, requested: &[String], port: PortKind<'_>) -> String {
     let has = |name: &str| requested.iter().any(|requested| requested == name);
-    let all_sections = has("all") || has("everything");
-    let by_default = requested.is_empty() || has("default");
     let info = InfoSnapshot {
         node,
         live: node.live.load_full(),
@@ -243,22 +252,13 @@ pub fn render(node: &Arc<Node>, requested: &[String], port: PortKind) -> String 
         totals: OnceCell::new(),
         memory: OnceCell::new(),
         clients: OnceCell::new(),
-        ttl_samples: OnceCell::new(),
     };
-    if all_sections || by_default || has("memory") {
+    if includes(requested, "memory") {
         // Sample before allocating the reply.
         node.update_memory_peak(info.memory().allocated);
     }
     let mut out = String::with_capacity(8 << 10);
-    for section in SECTIONS {
-        let is_opt_in = [DEBUG, HISTORY, slotward_metrics::SECTION].contains(&section.name);
-        let is_included = (all_sections && !is_opt_in)
-            || has(section.name)
-            || (section.name == SEARCH && has("modules"))
-            || (by_default && section.by_default);
-        if !is_included {
-            continue;
-        }
+    for section in SECTIONS.iter().filter(|section| section.is_among(requested)) {
         if !out.is_empty() {
             out += "\r\n";
         }
@@ -635,7 +635,7 @@ const STATS: &[Field] = &[
     ("expired_fields", |info| count(&info.node.stats.shared.expired_fields)),
     ("expired_keys_active", |info| count(&info.node.stats.shared.expired_keys_active)),
     ("expired_keys", |info| count(&info.node.stats.shared.expired_keys)),
-    ("expired_stale_perc", |info| Decimal(TtlSample::expired_percent(info.ttl_samples()))),
+    ("expired_stale_perc", |info| Decimal(TtlSample::expired_percent(&ttl_samples(info.node)))),
     ("expired_time_cap_reached_count", |info| {
         count(&info.node.stats.shared.expiry_time_cap_reached)
     }),
@@ -858,24 +858,15 @@ fn metrics_fields(info: &InfoSnapshot<'_>, out: &mut String) {
 }
 
 fn keyspace(info: &InfoSnapshot<'_>, out: &mut String) {
-    for db in (0..info.node.keyspace.databases()).map(DbIndex) {
-        let keys = info.node.keyspace.dbsize(db);
-        if keys > 0 {
-            let volatile = info.node.keyspace.volatile_keys(db);
-            let mean_ms = info.ttl_samples()[usize::from(db.0)].mean_ms();
-            let hashes = info.node.keyspace.hashes_with_expiring_fields_in(db);
-            let _infallible = write!(
-                out,
-                "db{}:keys={keys},expires={volatile},avg_ttl={mean_ms},subexpiry={hashes}",
-                db.0
-            );
-            if hashes > 0 {
-                // Valkey's name for the same number.
-                let _infallible = write!(out, ",keys_with_volatile_items={hashes}");
-            }
-            out.push_str("\r\n");
-        }
+    match info.port {
+        PortKind::ClusterProxy(Some(totals)) => totals.iter().for_each(|counts| counts.write(out)),
+        _ => KeyCounts::of_node(info.node).iter().for_each(|counts| counts.write(out)),
     }
+}
+
+/// The links that other members refuse to this node.
+fn refused_links(_: &InfoSnapshot<'_>, out: &mut String) {
+    out.extend(refusals::info().iter().map(|(name, value)| format!("{name}:{value}\r\n")));
 }
 
 /// Appends the lines that features have in this section.

@@ -17,7 +17,7 @@ use slotward_proxy::is_notification_channel;
 use slotward_resp::{OwnedArgs, encoded_len};
 use slotward_types::{glob_match, slot_of};
 
-use crate::{ANYTIME, container, help, row};
+use crate::{ANYTIME, cluster_pubsub, container, help, row};
 
 const SUBSCRIBE_FLAGS: Flags =
     ANYTIME.union(Flags::PUBSUB).union(Flags::NOSCRIPT).union(Flags::WHILE_SUBSCRIBED);
@@ -192,7 +192,8 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
                     PATTERN,
                 ),
                 Handler::Immediate(channels),
-            ),
+            )
+            .across_shards(|call| Box::pin(cluster_pubsub::list(call, Scope::Channel))),
             NodeCommand::new(
                 pubsub_row(
                     "numpat",
@@ -204,7 +205,8 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
                     &[],
                 ),
                 Handler::Immediate(numpat),
-            ),
+            )
+            .across_shards(|call| Box::pin(cluster_pubsub::numpat(call))),
             NodeCommand::new(
                 pubsub_row(
                     "numsub",
@@ -216,7 +218,8 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
                     OPTIONAL_CHANNELS,
                 ),
                 Handler::Immediate(numsub),
-            ),
+            )
+            .across_shards(|call| Box::pin(cluster_pubsub::count(call, Scope::Channel))),
             NodeCommand::new(
                 pubsub_row(
                     "shardchannels",
@@ -228,7 +231,8 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
                     PATTERN,
                 ),
                 Handler::Immediate(shardchannels),
-            ),
+            )
+            .across_shards(|call| Box::pin(cluster_pubsub::list(call, Scope::Shard))),
             NodeCommand::new(
                 pubsub_row(
                     "shardnumsub",
@@ -240,7 +244,8 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
                     OPTIONAL_SHARD_CHANNELS,
                 ),
                 Handler::Immediate(shardnumsub),
-            ),
+            )
+            .across_shards(|call| Box::pin(cluster_pubsub::count(call, Scope::Shard))),
             NodeCommand::new(
                 Command {
                     categories: &["-pubsub"],
@@ -417,12 +422,18 @@ pub(crate) fn relay(call: &mut NodeCall<'_>, scope: Scope) -> CommandResult {
     Ok(())
 }
 
-fn list(call: &mut NodeCall<'_>, scope: Scope) -> CommandResult {
+/// The optional pattern of `PUBSUB CHANNELS` and `SHARDCHANNELS`.
+pub(crate) fn pattern_of<'c>(call: &NodeCall<'c>) -> Result<Option<&'c [u8]>, CmdError> {
     if call.argv.len() > 3 {
         return Err(usage_error(call));
     }
     let pattern = call.argv.get(2);
     pattern.map_or(Ok(()), slotward_types::check_glob)?;
+    Ok(pattern)
+}
+
+fn list(call: &mut NodeCall<'_>, scope: Scope) -> CommandResult {
+    let pattern = pattern_of(call)?;
     let mut names = Vec::new();
     call.node.pubsub.for_each_name(scope, |name, _| {
         if pattern.is_none_or(|pattern| glob_match(pattern, name)) {

@@ -16,6 +16,7 @@ use slotward_node_base::services::shutdown::ShutdownOptions;
 use slotward_types::Slot;
 
 use super::{ADMIN, ANYTIME, row};
+use crate::key_counts::KeyCounts;
 use crate::{aof, info};
 
 const fn server(
@@ -45,6 +46,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
         Command {
             args: &[Arg::string("section").optional().multiple()],
             categories: &["dangerous"],
+            proxy: Some(ProxyPolicy::EntryWithTotals),
             ..server("info", -1, ANYTIME, "1.0.0", "Returns node statistics.").with_tips(&[
                 "nondeterministic_output",
                 "request_policy:all_shards",
@@ -52,7 +54,8 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
             ])
         },
         Handler::Immediate(info_command),
-    ),
+    )
+    .across_shards(|call| Box::pin(info_with_totals(call))),
     NodeCommand::new(
         Command {
             proxy: Some(ProxyPolicy::Anywhere),
@@ -160,14 +163,30 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
 ];
 
 fn info_command(call: &mut NodeCall<'_>) -> CommandResult {
+    reply_info(call, None)
+}
+
+/// `INFO` on a cluster's proxy port.
+async fn info_with_totals(call: &mut NodeCall<'_>) -> CommandResult {
+    if !info::includes(&requested_sections(call), "keyspace") {
+        return reply_info(call, None);
+    }
+    let totals = KeyCounts::of_cluster(call.node).await;
+    reply_info(call, Some(&totals))
+}
+
+fn requested_sections(call: &NodeCall<'_>) -> Vec<String> {
+    (1..call.argv.len()).map(|index| call.text(index).to_ascii_lowercase()).collect()
+}
+
+fn reply_info(call: &mut NodeCall<'_>, totals: Option<&[KeyCounts]>) -> CommandResult {
     /// Preallocated capacity, enough for most `INFO` replies.
     const REPLY_BYTES: usize = 16 << 10;
     // Allocate before sampling memory usage, so that consecutive calls report the same value.
     call.reply.buffer_mut().reserve(REPLY_BYTES);
-    let sections: Vec<String> =
-        (1..call.argv.len()).map(|index| call.text(index).to_ascii_lowercase()).collect();
+    let sections = requested_sections(call);
     let port = if call.conn.is_proxy_client() {
-        info::PortKind::ClusterProxy
+        info::PortKind::ClusterProxy(totals)
     } else if call.conn.client.has_any_flag(mark::MASTER_ONLY | mark::READER) {
         info::PortKind::GroupProxy
     } else {

@@ -20,7 +20,9 @@ use slotward_topology::{Member, MoveId};
 use slotward_types::{Epoch, Incarnation};
 
 use super::cluster_keys::KeysQuery;
+use super::cluster_pubsub::SubscribersQuery;
 use super::config::is_secret;
+use super::key_counts::KeyCountsQuery;
 use super::series::SeriesQuery;
 use super::{ADMIN, container, membership, recovery, row};
 use crate::proxy;
@@ -404,6 +406,12 @@ fn ask<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
             }
             kind if kind == HasVersion::KIND.as_bytes() => fan_out::reply::<HasVersion>(call).await,
             kind if kind == KeysQuery::KIND.as_bytes() => fan_out::reply::<KeysQuery>(call).await,
+            kind if kind == KeyCountsQuery::KIND.as_bytes() => {
+                fan_out::reply::<KeyCountsQuery>(call).await
+            }
+            kind if kind == SubscribersQuery::KIND.as_bytes() => {
+                fan_out::reply::<SubscribersQuery>(call).await
+            }
             _ => ask_features(call).await,
         }
     })

@@ -74,7 +74,7 @@ pub struct NodeCommand {
     pub row: Command,
     /// The handler; `None` for a container, which needs a subcommand.
     pub run: Option<Handler>,
-    /// The handler for a proxy client, if the row has [`ProxyPolicy::Keyspace`].
+    /// The handler for a proxy client, if the answer needs other nodes.
     pub across_shards: Option<AsyncHandler>,
     /// The subcommands.
     pub subcommands: &'static [NodeCommand],
@@ -86,9 +86,13 @@ impl NodeCommand {
         NodeCommand { row, run: Some(run), across_shards: None, subcommands: &[] }
     }
 
-    /// Has `handler` answer a proxy client, for whom the command covers the keys of all shards.
+    /// Has `handler` answer a proxy client, for whom the command covers all shards. The policy is
+    /// [`ProxyPolicy::FanOut`], unless the row has one.
     pub const fn across_shards(self, handler: AsyncHandler) -> Self {
-        let row = Command { proxy: Some(ProxyPolicy::Keyspace), ..self.row };
+        let mut row = self.row;
+        if row.proxy.is_none() {
+            row.proxy = Some(ProxyPolicy::FanOut);
+        }
         NodeCommand { row, across_shards: Some(handler), ..self }
     }
 

@@ -86,8 +86,8 @@ pub enum Wait {
     Module,
     /// The proxy client's earlier commands must be forwarded first.
     Forward,
-    /// A proxy client's command needs the keys of all shards.
-    ClusterKeys,
+    /// A proxy client's command needs the answers of other nodes.
+    FanOut,
 }
 
 impl ExecutionContext<'_> {

@@ -83,11 +83,11 @@ pub(crate) async fn wait(
             }
         }
         Wait::Forward => batch.forward(stream).await.map(|()| false),
-        Wait::ClusterKeys => {
+        Wait::FanOut => {
             batch.flush(stream).await?;
             batch.refresh_admission()?;
             let command = ParkedCommand::take(batch, buffer, index);
-            let is_done = query_cluster_keys(batch, &command.request()).await;
+            let is_done = run_across_shards(batch, &command.request()).await;
             command.restore(batch);
             batch.refresh_admission().map(|()| is_done)
         }
@@ -160,8 +160,8 @@ fn is_blocked_client_gone(batch: &Batch<'_>, index: usize) -> bool {
         && batch.conn.client.has_hung_up()
 }
 
-/// Runs a proxy client's command over the keys of all shards. Returns whether it is done.
-async fn query_cluster_keys(batch: &mut Batch<'_>, request: &Request<'_>) -> bool {
+/// Runs a proxy client's command over all shards. Returns whether it is done.
+async fn run_across_shards(batch: &mut Batch<'_>, request: &Request<'_>) -> bool {
     let mut context = batch.context();
     let ready = context
         .admit(Origin::Forwarded, request)

@@ -122,9 +122,9 @@ impl ExecutionContext<'_> {
             Policy::Wait => Some(self.broadcast(&request, Merge::Min)),
             Policy::Cursor => self.forward_to_cursor(argv),
             Policy::Watch => Some(self.forward_watch(&request)),
-            Policy::Keyspace => Some(match self.admission.region_refusal {
-                Some(refusal) => self.reply_error(refusal),
-                None => Flow::Wait(Wait::ClusterKeys),
+            Policy::FanOut | Policy::EntryWithTotals => Some(match self.admission.region_refusal {
+                Some(refusal) if info.flags.contains(Flags::READ) => self.reply_error(refusal),
+                _ => Flow::Wait(Wait::FanOut),
             }),
             _ => None,
         }
