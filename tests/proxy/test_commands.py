@@ -271,6 +271,89 @@ def test_a_paused_write_delays_no_read(cluster, client):
     assert client.read() == 1
 
 
+@contextlib.contextmanager
+def paused_writes(node):
+    node.call("CLIENT", "PAUSE", 100_000, "WRITE")
+    try:
+        yield
+    finally:
+        node.call("CLIENT", "UNPAUSE")
+
+
+def wait_until_blocked(node):
+    eventually(lambda: node.info("clients")["blocked_clients"], "the write to wait")
+
+
+@pytest.mark.parametrize("commands", [
+    [["SET", "a", 1], ["SET", "b", 1]],
+    [["MSET", "a", 1, "c", 1], ["SET", "b", 1]],
+    [["EVAL", "return redis.call('SET', KEYS[1], 1)", 1, "a"], ["MSET", "b", 1, "c", 1]],
+    [["MULTI"], ["DEL", "b"], ["SET", "a", 1], ["SET", "b", 1], ["EXEC"]],
+], ids=["commands", "split", "script", "transaction"])
+def test_a_write_waits_for_an_earlier_one_on_another_shard(cluster, client, commands):
+    client.check("CONFIG", "SET", "proxy-split-transactions", "yes")
+    try:
+        with paused_writes(cluster.owner):
+            client.send_all(commands)
+            wait_until_blocked(cluster.owner)
+            assert cluster.entry.call("GET", "b") is None
+        assert not [reply for reply in (client.read() for _ in commands) if isinstance(reply, Error)]
+        assert client.call("MGET", "a", "b") == [b"1", b"1"]
+    finally:
+        cluster.entry.call("CONFIG", "SET", "proxy-split-transactions", "no")
+
+
+def test_a_read_waits_for_an_earlier_write_on_another_shard(cluster, client):
+    retries = cluster.entry.info("stats")["proxy_retries"]
+    assert client.pipeline([["INCR", "{a}n"], ["INCR", "{b}n"]] * 3) == [1, 1, 2, 2, 3, 3]
+    assert cluster.entry.info("stats")["proxy_retries"] == retries
+    with paused_writes(cluster.owner):
+        client.send_all([["SET", "a", 1], ["GET", "b"]])
+        wait_until_blocked(cluster.owner)
+        cluster.entry.call("SET", "b", "meanwhile")
+    assert [client.read(), client.read()] == [OK, b"meanwhile"]
+
+
+@pytest.mark.parametrize("choice", ["CLIENT ORDER SLOT", "CONFIG SET proxy-order slot", "CLIENT SETNAME slotward-tool"])
+def test_a_bulk_load_can_give_up_the_order(cluster, client, choice):
+    assert fails(client.call("CLIENT", "ORDER", "ANY"), "syntax")
+    client.check(*choice.split())
+    try:
+        with paused_writes(cluster.owner):
+            client.send_all([["SET", "a", 1], ["SET", "b", 1]])
+            eventually(lambda: cluster.entry.call("GET", "b"), "the later write")
+        assert [client.read(), client.read()] == [OK, OK]
+    finally:
+        cluster.entry.call("CONFIG", "SET", "proxy-order", "writes")
+
+
+def test_pubsub_counts_the_subscribers_of_all_nodes(cluster, client):
+    with contextlib.ExitStack() as stack:
+        for number, node in enumerate(cluster.nodes):
+            subscriber = stack.enter_context(contextlib.closing(primary(node)))
+            subscriber.check("PSUBSCRIBE", f"pattern{number % 2}*")
+            subscriber.check("SUBSCRIBE", "room")
+            subscriber.check("SUBSCRIBE", f"own{number}")
+        stack.enter_context(contextlib.closing(Client(cluster.owner))).check("SSUBSCRIBE", "a")
+        for connection in (client, reader(cluster.replica)):
+            assert connection.call("PUBSUB", "NUMSUB", "room", "none", "room") == [b"room", 4, b"none", 0, b"room", 4]
+            assert connection.call("PUBSUB", "NUMSUB") == []
+            assert connection.call("PUBSUB", "NUMPAT") == 2
+            assert sorted(connection.call("PUBSUB", "CHANNELS")) == [b"own0", b"own1", b"own2", b"own3", b"room"]
+            assert connection.call("PUBSUB", "CHANNELS", "r*") == [b"room"]
+            assert connection.call("PUBSUB", "SHARDCHANNELS") == [b"a"]
+            assert connection.call("PUBSUB", "SHARDNUMSUB", "a") == [b"a", 1]
+            assert fails(connection.call("PUBSUB", "CHANNELS", "a", "b"), "wrong number")
+        assert Client(cluster.entry).call("PUBSUB", "NUMSUB", "room") == [b"room", 1]
+
+
+def test_info_counts_the_keys_of_all_shards(cluster, client):
+    client.pipeline([["MSET", "a", 1, "b", 2], ["SET", "{a}2", 1, "EX", 1000]])
+    for node in (cluster.entry, cluster.replica):
+        eventually(lambda: b"db0:keys=3,expires=1," in primary(node).call("INFO"), "the totals")
+    assert b"db0:keys=1," in client.pipeline([["MULTI"], ["INFO", "keyspace"], ["EXEC"]])[-1][0]
+
+
 def test_search_cursors_and_settings_work_through_any_entry(cluster, client):
     client.check("FT.CREATE", "paged", "SCHEMA", "n", "NUMERIC")
     client.pipeline([["HSET", number, "n", number] for number in range(5)])
