@@ -3,7 +3,7 @@
 //! A [`User`] has passwords and permission sets. It is built from `ACL SETUSER` rules and
 //! serializes back to them. [`User::check`] authorizes a command and its arguments using only the
 //! command table. [`Users`] parses and writes user lists, and [`Log`] records denials. Connection
-//! state, file I/O and replies belong to the server.
+//! state and file I/O belong to the server.
 //!
 //! **Invariants:** a user's description round-trips, and access is denied by default.
 
@@ -16,6 +16,7 @@ mod log;
 mod password;
 mod pattern;
 mod permissions;
+mod replies;
 mod rules;
 #[cfg(test)]
 mod tests;
@@ -27,6 +28,9 @@ pub use fast_path::AclFastPath;
 pub use log::{Context, Event, Log, LogEntry};
 pub use password::PasswordHash;
 pub use permissions::Permissions;
+pub use replies::{
+    DEFAULT_LOG_COUNT, DEFAULT_PASSWORD_BITS, generate_password, write_log_entry, write_user,
+};
 pub use user::{Defaults, User};
 pub use users::{DEFAULT_USER, Users, is_valid_name, merge_selector_args};
 

@@ -8,6 +8,7 @@ use slotward_types::UnixMillis;
 const GROUPING_WINDOW_MS: i64 = 60_000;
 /// Number of recent entries searched for an identical denial.
 const GROUPING_LOOKBACK: usize = 10;
+const LOGGED_BYTES_MAX: usize = 1024;
 
 /// The context in which a command was denied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -45,6 +46,14 @@ pub struct Event {
     pub object: Box<[u8]>,
     /// The denied user's name.
     pub user: Box<[u8]>,
+}
+
+impl Event {
+    /// Creates a denial with truncated copies of the client's input.
+    pub fn new(reason: &'static str, context: Context, object: &[u8], user: &[u8]) -> Event {
+        let truncated = |bytes: &[u8]| bytes[..bytes.len().min(LOGGED_BYTES_MAX)].into();
+        Event { reason, context, object: truncated(object), user: truncated(user) }
+    }
 }
 
 /// A group of identical denials.

@@ -59,6 +59,7 @@ mod suggest;
 pub mod testing;
 #[cfg(test)]
 mod tests;
+mod tracking_options;
 mod vector;
 mod zset;
 
@@ -100,6 +101,7 @@ pub use slotward_timeseries::{
     Settings as SeriesSettings,
 };
 use slotward_types::number;
+pub use tracking_options::{TrackingInfo, TrackingOptions, check_caching};
 
 /// All data commands, by group.
 pub fn all() -> impl Iterator<Item = &'static Command> {

@@ -1,6 +1,9 @@
 //! The `ACL` commands.
 
-use slotward_acl::{AclRequest, LogEntry, Permissions, User, is_valid_name};
+use slotward_acl::{
+    AclRequest, DEFAULT_LOG_COUNT, DEFAULT_PASSWORD_BITS, User, generate_password, is_valid_name,
+    write_log_entry, write_user,
+};
 use slotward_commands::{Arg, CmdError, Command, CommandLookup, Group, Secrets};
 use slotward_node::cluster::users::{
     can_change_synchronously, change, change_local, record_declared, remove_cached_users,
@@ -11,8 +14,6 @@ use slotward_node::execution::call::{
 };
 use slotward_node_base::services::acl::draft::Draft;
 use slotward_node_base::services::acl::{defaults, files};
-use slotward_resp::Reply;
-use slotward_types::UnixMillis;
 
 use crate::{ADMIN, ANYTIME, NODE, container, row};
 
@@ -319,45 +320,8 @@ fn getuser(call: &mut NodeCall<'_>) -> CommandResult {
         call.reply.null();
         return Ok(());
     };
-    let user = account.user.load();
-    let reply = &mut *call.reply;
-    reply.map(3 + field_count(user.permissions()));
-    reply.bulk(b"flags");
-    let flags: Vec<&str> = user.flags().collect();
-    reply.set(flags.len());
-    flags.iter().for_each(|flag| reply.bulk(flag.as_bytes()));
-    reply.bulk(b"passwords");
-    reply.array(user.passwords().len());
-    user.passwords().iter().for_each(|hash| reply.bulk(hash.to_string().as_bytes()));
-    write_permissions(reply, user.permissions());
-    reply.bulk(b"selectors");
-    reply.array(user.selectors().len());
-    for permissions in user.selectors() {
-        reply.map(field_count(permissions));
-        write_permissions(reply, permissions);
-    }
+    write_user(call.reply, &account.user.load());
     Ok(())
-}
-
-/// Returns the field count. `databases` is included only if restricted, since Redis has no such
-/// field.
-fn field_count(permissions: &Permissions) -> usize {
-    3 + usize::from(!permissions.databases().is_empty())
-}
-
-fn write_permissions(reply: &mut Reply, permissions: &Permissions) {
-    let fields = [
-        ("commands", permissions.commands()),
-        ("keys", permissions.keys()),
-        ("channels", permissions.channels()),
-        ("databases", permissions.databases()),
-    ];
-    for (name, rules) in fields {
-        if name != "databases" || !rules.is_empty() {
-            reply.bulk(name.as_bytes());
-            reply.bulk(&rules);
-        }
-    }
 }
 
 fn dryrun(call: &mut NodeCall<'_>) -> CommandResult {
@@ -384,31 +348,16 @@ fn dryrun(call: &mut NodeCall<'_>) -> CommandResult {
     Ok(())
 }
 
-const DEFAULT_PASSWORD_BITS: i64 = 256;
-const PASSWORD_BITS_MAX: i64 = 4096;
-
 fn genpass(call: &mut NodeCall<'_>) -> CommandResult {
     let bits = match call.argv.len() {
         2 => DEFAULT_PASSWORD_BITS,
         3 => call.int(2)?,
         _ => return Err(usage_error(call)),
     };
-    if !(1..=PASSWORD_BITS_MAX).contains(&bits) {
-        return Err(error_reply(format!(
-            "ERR ACL GENPASS argument must be the number of bits for the output password, a positive \
-             number up to {PASSWORD_BITS_MAX}"
-        )));
-    }
-    let digits = bits.unsigned_abs().div_ceil(4) as usize;
-    let mut bytes = vec![0; digits.div_ceil(2)];
-    slotward_system::fill_random(&mut bytes)
-        .map_err(|error| error_reply(format!("ERR cannot generate a random password: {error}")))?;
-    let text: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
-    call.reply.bulk(&text.as_bytes()[..digits]);
+    let password = generate_password(bits, slotward_system::fill_random).map_err(error_reply)?;
+    call.reply.bulk(password.as_bytes());
     Ok(())
 }
-
-const DEFAULT_LOG_COUNT: i64 = 10;
 
 fn log(call: &mut NodeCall<'_>) -> CommandResult {
     let count = match call.argv.len() {
@@ -424,36 +373,8 @@ fn log(call: &mut NodeCall<'_>) -> CommandResult {
     let log = call.node.acl.log.lock();
     let entries = log.entries().take(usize::try_from(count).unwrap_or(0));
     call.reply.array(entries.len());
-    entries.for_each(|entry| write_entry(call.reply, entry, call.now));
+    entries.for_each(|entry| write_log_entry(call.reply, entry, call.now));
     Ok(())
-}
-
-fn write_entry(reply: &mut Reply, entry: &LogEntry, now: UnixMillis) {
-    let event = &entry.event;
-    reply.map(10);
-    reply.bulk(b"count");
-    reply.integer(entry.count as i64);
-    for (name, value) in [
-        ("reason", event.reason.as_bytes()),
-        ("context", event.context.name().as_bytes()),
-        ("object", &event.object),
-        ("username", &event.user),
-    ] {
-        reply.bulk(name.as_bytes());
-        reply.bulk(value);
-    }
-    reply.bulk(b"age-seconds");
-    reply.double((now.0 - entry.updated_at.0) as f64 / 1000.0);
-    reply.bulk(b"client-info");
-    reply.bulk(entry.client.as_bytes());
-    for (name, value) in [
-        ("entry-id", entry.id as i64),
-        ("timestamp-created", entry.created_at.0),
-        ("timestamp-last-updated", entry.updated_at.0),
-    ] {
-        reply.bulk(name.as_bytes());
-        reply.integer(value);
-    }
 }
 
 fn help(call: &mut NodeCall<'_>) -> CommandResult {

@@ -37,33 +37,12 @@ impl AclDenial<'_> {
             .position(|known| *known == self.reason)
             .expect("the reason is in REASONS");
         acl.denial_count[at].fetch_add(1, Ordering::Relaxed);
-        let event = Event {
-            reason: self.reason,
-            context: self.context,
-            object: truncated(self.object),
-            user: truncated(self.user),
-        };
+        let event = Event::new(self.reason, self.context, self.object, self.user);
         let client =
             self.client.describe(self.now, self.node.commands.registry().full_name(last_command));
         let entries_max = self.node.live.load().settings.acllog_max_len;
         let entries_max = usize::try_from(entries_max).unwrap_or(usize::MAX);
         acl.log.lock().record(self.now, event, client, entries_max);
-    }
-}
-
-/// Truncates untrusted input before it is stored.
-fn truncated(bytes: &[u8]) -> Box<[u8]> {
-    const LOGGED_BYTES_MAX: usize = 1024;
-    bytes[..bytes.len().min(LOGGED_BYTES_MAX)].into()
-}
-
-/// Returns the reason's name and the denied object.
-fn reason_of(denied: Denied, acl_request: &AclRequest<'_>) -> (&'static str, Vec<u8>) {
-    match denied {
-        Denied::Command => ("command", acl_request.registry.full_name(acl_request.id).into()),
-        Denied::Key(index) => ("key", acl_request.argv[index].into()),
-        Denied::Channel(index) => ("channel", acl_request.argv[index].into()),
-        Denied::Database(number) => ("database", number.to_string().into()),
     }
 }
 
@@ -75,18 +54,7 @@ pub fn text(
     acl_request: &AclRequest<'_>,
     verbose: bool,
 ) -> String {
-    let user = account.display_name();
-    let (reason, object) = reason_of(denied, acl_request);
-    let object = String::from_utf8_lossy(&object);
-    match denied {
-        Denied::Command => format!("User {user} has no permissions to run the '{object}' command"),
-        Denied::Database(_) if verbose => {
-            format!("User {user} has no permissions to access database {object}")
-        }
-        Denied::Database(_) => "No permissions to access database".to_owned(),
-        _ if verbose => format!("User {user} has no permissions to access the '{object}' {reason}"),
-        _ => format!("No permissions to access a {reason}"),
-    }
+    denied.text(&account.display_name(), acl_request, verbose)
 }
 
 /// The recipient of a denial error.
@@ -199,7 +167,7 @@ impl ExecutionContext<'_> {
         acl_request: &AclRequest<'_>,
         context: Context,
     ) {
-        let (reason, object) = reason_of(denied, acl_request);
+        let (reason, object) = denied.reason(acl_request);
         let denial = AclDenial {
             node: self.node,
             client: &self.conn.client,
