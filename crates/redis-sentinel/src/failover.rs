@@ -26,7 +26,7 @@ pub(crate) enum Step {
     Select,
     /// About to promote the selected replica.
     Promote,
-    /// `SLAVEOF NO ONE` was sent.
+    /// `SLAVEOF NO ONE` was sent to it, or `FAILOVER` to the master.
     WaitPromotion,
     /// The replica is promoted; the others are being reconfigured.
     Reconf,
@@ -45,6 +45,17 @@ impl Step {
     }
 }
 
+/// What started a failover.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Trigger {
+    /// The master is objectively down.
+    Down,
+    /// `SENTINEL FAILOVER`.
+    Manual,
+    /// `SENTINEL FAILOVER … COORDINATED`.
+    Coordinated,
+}
+
 /// A failover for which this sentinel is the leader or a candidate.
 #[derive(Debug)]
 pub(crate) struct Failover {
@@ -52,7 +63,7 @@ pub(crate) struct Failover {
     pub(crate) step: Step,
     /// When the step began.
     since: Millis,
-    pub(crate) manual: bool,
+    pub(crate) trigger: Trigger,
     selected: Option<ServerId>,
 }
 
@@ -61,6 +72,13 @@ impl Group {
     pub(crate) fn promoted_replica(&self) -> Option<ServerId> {
         let failover = self.failover.as_ref().filter(|failover| failover.step == Step::Reconf)?;
         failover.selected
+    }
+
+    /// Whether the master has been asked to hand over, and the promotion has not been seen yet.
+    pub(crate) fn is_handing_over(&self) -> bool {
+        self.failover.as_ref().is_some_and(|failover| {
+            failover.trigger == Trigger::Coordinated && failover.step == Step::WaitPromotion
+        })
     }
 
     /// Whether a failover has chosen this server.
@@ -72,7 +90,7 @@ impl Group {
     pub(crate) fn start_failover_if_needed(&mut self, shared: &mut MonitorShared) {
         let may_begin = self.failover.is_none() && !self.suspended;
         if may_begin && self.odown_since.is_some() && shared.now >= self.next_attempt_at {
-            self.start_failover(shared, false);
+            self.start_failover(shared, Trigger::Down);
         }
     }
 
@@ -80,6 +98,7 @@ impl Group {
     pub(crate) fn start_manual_failover(
         &mut self,
         shared: &mut MonitorShared,
+        trigger: Trigger,
     ) -> Result<(), FailoverRefused> {
         if self.failover.is_some() || self.suspended {
             return Err(FailoverRefused::InProgress);
@@ -87,19 +106,22 @@ impl Group {
         if self.best_replica(shared).is_none() {
             return Err(FailoverRefused::NoReplica);
         }
-        self.start_failover(shared, true);
+        if trigger == Trigger::Coordinated && !self.can_hand_over() {
+            return Err(FailoverRefused::NoMaster);
+        }
+        self.start_failover(shared, trigger);
         self.drive_failover(shared);
         Ok(())
     }
 
-    fn start_failover(&mut self, shared: &mut MonitorShared, manual: bool) {
+    fn start_failover(&mut self, shared: &mut MonitorShared, trigger: Trigger) {
         let epoch = shared.epoch + 1;
         self.next_attempt_at = shared.now + self.retry_delay(shared);
         self.failover = Some(Failover {
             epoch,
             step: Step::Candidate,
             since: shared.now,
-            manual,
+            trigger,
             selected: None,
         });
         self.sentinels.values_mut().for_each(|other| other.queried_at = None);
@@ -112,7 +134,8 @@ impl Group {
         let Some(failover) = &self.failover else { return false };
         let since = failover.since;
         let selected = failover.selected;
-        let master_recovered = !failover.manual && self.servers[&self.master].down_since.is_none();
+        let master_recovered =
+            failover.trigger == Trigger::Down && self.servers[&self.master].down_since.is_none();
         match failover.step {
             // No server has been reconfigured yet.
             Step::Candidate | Step::Select if master_recovered => {
@@ -125,6 +148,10 @@ impl Group {
             Step::Candidate => self.count_votes(shared, since),
             Step::Select => self.select(shared, since),
             Step::Promote => self.promote(shared, since, selected),
+            Step::WaitPromotion if self.is_handing_over() => {
+                shared.now.since(since) > self.handover_timeout()
+                    && self.abort_handover(shared, "-failover-abort-master-timeout")
+            }
             Step::WaitPromotion => {
                 self.has_timed_out(shared, since)
                     && self.abort(shared, "-failover-abort-slave-timeout")
@@ -139,11 +166,11 @@ impl Group {
         step: Step,
         channel: &'static str,
     ) -> bool {
-        if let Some(failover) = &mut self.failover {
-            failover.step = step;
-            failover.since = shared.now;
-        }
-        self.emit(shared, channel, self.master, &[]);
+        let Some(failover) = &mut self.failover else { return false };
+        failover.step = step;
+        failover.since = shared.now;
+        let replica = failover.selected.filter(|_| step != Step::Reconf);
+        self.emit(shared, channel, replica.unwrap_or(self.master), &[]);
         true
     }
 
@@ -151,14 +178,14 @@ impl Group {
         shared.now.since(since) > self.settings.failover_timeout
     }
 
-    fn abort(&mut self, shared: &mut MonitorShared, channel: &'static str) -> bool {
+    pub(crate) fn abort(&mut self, shared: &mut MonitorShared, channel: &'static str) -> bool {
         self.emit(shared, channel, self.master, &[]);
         self.failover = None;
         true
     }
 
     fn count_votes(&mut self, shared: &mut MonitorShared, since: Millis) -> bool {
-        let Some(Failover { epoch, manual, .. }) = self.failover else { return false };
+        let Some(Failover { epoch, trigger, .. }) = self.failover else { return false };
         if self.election_winner(epoch) != Some(shared.me.id) {
             let timeout = shared.periods.election.min(self.settings.failover_timeout);
             let elapsed = shared.now.since(since);
@@ -166,7 +193,7 @@ impl Group {
                 |(leader, vote_epoch)| vote_epoch == epoch && leader != shared.me.id;
             let has_rival =
                 self.sentinels.values().filter_map(|other| other.vote).any(is_rival_vote);
-            if !manual || elapsed <= MANUAL_VOTE_TIMEOUT || has_rival {
+            if trigger == Trigger::Down || elapsed <= MANUAL_VOTE_TIMEOUT || has_rival {
                 return elapsed > timeout && self.abort(shared, "-failover-abort-not-elected");
             }
         }
@@ -236,12 +263,17 @@ impl Group {
         since: Millis,
         selected: Option<ServerId>,
     ) -> bool {
-        let selected = selected.and_then(|id| self.servers.get_mut(&id));
-        let Some(server) = selected.filter(|server| server.commands.link.is_open()) else {
+        let is_connected = |id: &ServerId| self.servers[id].commands.link.is_open();
+        let Some(selected) = selected.filter(is_connected) else {
             return self.has_timed_out(shared, since)
                 && self.abort(shared, "-failover-abort-slave-timeout");
         };
-        server.send_replicaof(shared, &self.settings, None);
+        if self.failover.as_ref().is_some_and(|run| run.trigger == Trigger::Coordinated) {
+            self.start_handover(shared, selected);
+        } else {
+            let server = self.servers.get_mut(&selected).expect("the server exists");
+            server.send_replicaof(shared, &self.settings, None);
+        }
         self.enter_step(shared, Step::WaitPromotion, "+failover-state-wait-promotion")
     }
 
@@ -281,6 +313,9 @@ impl Group {
     fn on_promoted(&mut self, shared: &mut MonitorShared, id: ServerId) {
         let Some(failover) = &self.failover else { return };
         self.config_epoch = failover.epoch;
+        if self.is_handing_over() {
+            self.finish_handover(shared, id);
+        }
         let from = self.announced_address(shared, self.master);
         let to = self.announced_address(shared, id);
         self.emit(shared, "+promoted-slave", id, &[]);

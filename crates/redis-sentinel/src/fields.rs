@@ -3,6 +3,7 @@
 use slotward_types::{Millis, NodeId};
 
 use crate::Address;
+use crate::failover::Trigger;
 use crate::group::Group;
 use crate::link::CommandLink;
 use crate::monitor::{Monitor, MonitorShared};
@@ -15,6 +16,12 @@ impl Monitor {
     /// Returns the master address to report to clients.
     pub fn master_address(&self, name: &str) -> Option<Address> {
         self.groups.get(name).map(|group| group.master_address(&self.shared))
+    }
+
+    /// Returns the name and master address of each group in which no replica is being promoted.
+    pub fn settled_masters(&self) -> impl Iterator<Item = (&str, Address)> {
+        let settled = self.groups.values().filter(|group| group.promoted_replica().is_none());
+        settled.map(|group| (group.name.as_str(), group.master_address(&self.shared)))
     }
 
     /// Returns the fields of a group's master.
@@ -45,8 +52,8 @@ impl Monitor {
         Some(all.map(|server| (age(now, server.info_at), server.info.as_str())).collect())
     }
 
-    /// A group's line in `INFO sentinel`.
-    pub fn info_line(&self, name: &str) -> Option<String> {
+    /// A group's line in `INFO sentinel`, with this address for its master.
+    pub fn info_line(&self, name: &str, address: &Address) -> Option<String> {
         let group = self.groups.get(name)?;
         let master = &group.servers[&group.master];
         let status = match (group.odown_since, master.down_since) {
@@ -55,8 +62,7 @@ impl Monitor {
             (None, None) => "ok",
         };
         Some(format!(
-            "name={name},status={status},address={},slaves={},sentinels={}",
-            group.master_address(&self.shared),
+            "name={name},status={status},address={address},slaves={},sentinels={}",
             group.replicas().count(),
             group.sentinels.len() + 1,
         ))
@@ -114,6 +120,7 @@ impl Group {
         let server = &self.servers[&id];
         let is_master = id == self.master;
         let failover = self.failover.as_ref().filter(|_| is_master);
+        let trigger = failover.map(|failover| failover.trigger);
         join_flags(&[
             ("s_down", server.down_since.is_some()),
             ("o_down", is_master && self.odown_since.is_some()),
@@ -125,7 +132,8 @@ impl Group {
             ("reconf_sent", matches!(server.reconf, Reconf::Sent(_))),
             ("reconf_inprog", server.reconf == Reconf::InProgress),
             ("reconf_done", server.reconf == Reconf::Done),
-            ("force_failover", failover.is_some_and(|failover| failover.manual)),
+            ("force_failover", trigger == Some(Trigger::Manual)),
+            ("coordinated_failover", trigger == Some(Trigger::Coordinated)),
             ("script_kill_sent", server.script_kill_sent),
             ("master_reboot", is_master && server.rebooted_at.is_some()),
         ])

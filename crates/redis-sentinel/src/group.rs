@@ -7,11 +7,11 @@ use slotward_types::{Millis, NodeId};
 
 use crate::failover::{Failover, Step};
 use crate::info::{Report, Role};
-use crate::monitor::{Effect, LinkAddresses, MonitorShared, Quorum, RequestKind, is_alive};
+use crate::monitor::{LinkAddresses, MonitorShared, Quorum, RequestKind, is_alive};
 use crate::peers::GroupPeer;
 use crate::server::{Reconf, Server, ServerId};
 use crate::survey::is_slotward;
-use crate::{Address, PersistedGroup};
+use crate::{Address, Notice, PersistedGroup, Subject};
 
 /// Maximum number of replicas tracked per group.
 const REPLICAS_MAX: usize = 1000;
@@ -49,6 +49,8 @@ pub enum FailoverRefused {
     InProgress,
     /// No replica is eligible.
     NoReplica,
+    /// The master cannot hand over.
+    NoMaster,
 }
 
 /// The state of a monitored group.
@@ -238,6 +240,7 @@ impl Group {
                     }
                 }
             }
+            RequestKind::Handover => self.on_handover_reply(shared, reply),
             RequestKind::Down(_) | RequestKind::Command => {}
         }
     }
@@ -334,7 +337,6 @@ impl Group {
     pub(crate) fn switch_master(&mut self, shared: &mut MonitorShared, to: &Address) {
         let now = shared.now;
         let from = self.announced_address(shared, self.master);
-        let old = self.master;
         let known =
             self.servers.iter().find(|(_, server)| server.has_address(to)).map(|(id, _)| *id);
         self.master = known.unwrap_or_else(|| self.add_server(now, to.clone()));
@@ -352,10 +354,9 @@ impl Group {
         self.odown_since = None;
         self.next_attempt_at = now;
         self.failed_selections = 0;
-        let message = format!("{} {} {} {} {}", self.name, from.host, from.port, to.host, to.port);
-        let notify = Some(self.name.clone());
-        shared.effects.push(Effect::Publish { channel: "+switch-master", message, notify });
-        self.emit(shared, "+slave", old, &[]);
+        let to = self.announced_address(shared, self.master);
+        shared.publish(Notice::new("+switch-master", &self.name, Subject::Switch { from, to }));
+        self.replicas().for_each(|(id, _)| self.emit(shared, "+slave", id, &[]));
         shared.persist();
     }
 
@@ -428,13 +429,13 @@ impl Group {
         server_id: ServerId,
         extra: &[&str],
     ) {
-        let at = self.announced_address(shared, server_id);
-        let message = if server_id == self.master {
-            format!("master {} {} {}", self.name, at.host, at.port)
+        let master = self.announced_address(shared, self.master);
+        let subject = if server_id == self.master {
+            Subject::Master(master)
         } else {
-            self.with_master_suffix(shared, &format!("slave {at} {} {}", at.host, at.port))
+            Subject::Replica { replica: self.announced_address(shared, server_id), master }
         };
-        self.push_event(shared, channel, message, extra);
+        shared.publish(Notice::new(channel, &self.name, subject).with_details(extra.join(" ")));
     }
 
     /// Emits an event about another sentinel.
@@ -445,43 +446,11 @@ impl Group {
         id: NodeId,
     ) {
         let Some(peer) = shared.peers.get(&id) else { return };
-        let Address { host, port } = &peer.address;
-        let message = self.with_master_suffix(shared, &format!("sentinel {id} {host} {port}"));
-        self.push_event(shared, channel, message, &[]);
-    }
-
-    fn with_master_suffix(&self, shared: &MonitorShared, instance: &str) -> String {
-        let master = self.announced_address(shared, self.master);
-        format!("{instance} @ {} {} {}", self.name, master.host, master.port)
-    }
-
-    fn push_event(
-        &self,
-        shared: &mut MonitorShared,
-        channel: &'static str,
-        mut message: String,
-        extra: &[&str],
-    ) {
-        for word in extra {
-            message.push(' ');
-            message.push_str(word);
-        }
-        let notify = (!QUIET_EVENTS.contains(&channel)).then(|| self.name.clone());
-        shared.effects.push(Effect::Publish { channel, message, notify });
+        let subject = Subject::Sentinel {
+            id: id.to_string(),
+            sentinel: peer.address.clone(),
+            master: self.announced_address(shared, self.master),
+        };
+        shared.publish(Notice::new(channel, &self.name, subject));
     }
 }
-
-/// Events that do not trigger the notification script.
-const QUIET_EVENTS: &[&str] = &[
-    "+slave",
-    "+sentinel",
-    "+sentinel-address-switch",
-    "+reboot",
-    "+role-change",
-    "-role-change",
-    "+convert-to-slave",
-    "+fix-slave-config",
-    "+slave-reconf-sent",
-    "+slave-reconf-inprog",
-    "+slave-reconf-done",
-];

@@ -29,6 +29,7 @@
 //! only replaced by one with a higher epoch.
 
 mod address;
+mod coordinated;
 mod down;
 mod failover;
 mod fields;
@@ -37,6 +38,7 @@ mod hello;
 mod info;
 mod link;
 mod monitor;
+mod notice;
 mod peers;
 mod persistent_state;
 mod server;
@@ -54,6 +56,7 @@ pub use monitor::{
     Destination, Effect, Event, LinkAddresses, LinkId, Monitor, Myself, Periods, Quorum,
     RequestKind, SimulatedCrashes,
 };
+pub use notice::{Notice, Subject};
 pub use persistent_state::{PersistedGroup, PersistentState};
 pub use survey::{Composition, Survey};
 pub use votes::MasterDownReply;

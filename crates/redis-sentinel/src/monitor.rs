@@ -5,11 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use slotward_resp::{ErrorCode, Value};
 use slotward_types::{Millis, NodeId, glob_match};
 
+use crate::failover::Trigger;
 use crate::group::{Group, Settings};
 use crate::hello::Hello;
 use crate::peers::Peer;
 use crate::server::ServerId;
-use crate::{Address, FailoverRefused, PersistedGroup, PersistentState};
+use crate::{Address, FailoverRefused, Notice, PersistedGroup, PersistentState, Subject};
 
 /// Identifies a connection. Never reused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -24,6 +25,8 @@ pub enum RequestKind {
     Info,
     /// `SENTINEL IS-MASTER-DOWN-BY-ADDR` for this group's master.
     Down(String),
+    /// The transaction in which a master starts to hand over.
+    Handover,
     /// A command whose reply is ignored.
     Command,
 }
@@ -63,14 +66,7 @@ pub enum Effect {
         words: Vec<String>,
     },
     /// Publish an event to subscribers and log it.
-    Publish {
-        /// `+sdown`, `+switch-master`…
-        channel: &'static str,
-        /// The event's payload.
-        message: String,
-        /// The group whose notification script should run, if any.
-        notify: Option<String>,
-    },
+    Publish(Notice),
     /// Run the group's client reconfiguration script.
     MasterChanged {
         /// The group.
@@ -225,13 +221,17 @@ impl MonitorShared {
         self.effects.push(Effect::Persist);
     }
 
-    /// Adopts `epoch` if it is higher.
-    pub(crate) fn raise_epoch(&mut self, epoch: u64) {
+    pub(crate) fn publish(&mut self, notice: Notice) {
+        self.effects.push(Effect::Publish(notice));
+    }
+
+    /// Adopts `epoch`, which was seen in this group, if it is higher.
+    pub(crate) fn raise_epoch(&mut self, group: &str, epoch: u64) {
         if epoch > self.epoch {
             self.epoch = epoch;
             self.persist();
-            let message = epoch.to_string();
-            self.effects.push(Effect::Publish { channel: "+new-epoch", message, notify: None });
+            let notice = Notice::new("+new-epoch", group, Subject::Nothing);
+            self.publish(notice.with_details(epoch.to_string()));
         }
     }
 
@@ -251,6 +251,7 @@ pub struct Monitor {
     pub(crate) groups: BTreeMap<String, Group>,
     pub(crate) shared: MonitorShared,
     last_tick: Millis,
+    tilt_count: u64,
 }
 
 impl Monitor {
@@ -269,7 +270,7 @@ impl Monitor {
             last_link: 0,
             rng_state: seed | 1,
         };
-        Monitor { groups: BTreeMap::new(), shared, last_tick: now }
+        Monitor { groups: BTreeMap::new(), shared, last_tick: now, tilt_count: 0 }
     }
 
     /// Drains the pending effects.
@@ -359,7 +360,21 @@ impl Monitor {
     pub fn fail_over(&mut self, now: Millis, name: &str) -> Result<(), FailoverRefused> {
         self.shared.now = now;
         let group = self.groups.get_mut(name).ok_or(FailoverRefused::Unknown)?;
-        group.start_manual_failover(&mut self.shared)
+        group.start_manual_failover(&mut self.shared, Trigger::Manual)
+    }
+
+    /// Starts a manual failover in which the master hands over without losing writes.
+    ///
+    /// # Errors
+    /// If the failover cannot start.
+    pub fn fail_over_coordinated(
+        &mut self,
+        now: Millis,
+        name: &str,
+    ) -> Result<(), FailoverRefused> {
+        self.shared.now = now;
+        let group = self.groups.get_mut(name).ok_or(FailoverRefused::Unknown)?;
+        group.start_manual_failover(&mut self.shared, Trigger::Coordinated)
     }
 
     /// Checks whether enough of a group's sentinels are reachable.
@@ -392,6 +407,11 @@ impl Monitor {
         self.shared.tilt_since.map(|since| now.since(since))
     }
 
+    /// The number of times that TILT mode has begun.
+    pub fn tilt_count(&self) -> u64 {
+        self.tilt_count
+    }
+
     /// Returns the state to persist.
     pub fn persistent_state(&self) -> PersistentState {
         let groups = self.groups.iter();
@@ -421,14 +441,15 @@ impl Monitor {
         let since = shared.now.since(self.last_tick);
         self.last_tick = now;
         let tilt_event =
-            |channel| Effect::Publish { channel, message: "#tilt mode".into(), notify: None };
+            |channel| Notice::new(channel, "", Subject::Nothing).with_details("#tilt mode");
         if since > shared.periods.tilt_trigger {
             if shared.tilt_since.replace(now).is_none() {
-                shared.effects.push(tilt_event("+tilt"));
+                self.tilt_count += 1;
+                shared.publish(tilt_event("+tilt"));
             }
         } else if shared.tilt_since.is_some_and(|at| now.since(at) > shared.periods.tilt) {
             shared.tilt_since = None;
-            shared.effects.push(tilt_event("-tilt"));
+            shared.publish(tilt_event("-tilt"));
         }
         self.maintain_peers();
         self.groups.values_mut().for_each(|group| group.on_tick(&mut self.shared));
@@ -497,7 +518,7 @@ impl Monitor {
                             group.on_master_down_reply(&mut self.shared, id, reply);
                         }
                     }
-                    RequestKind::Info | RequestKind::Command => {}
+                    RequestKind::Info | RequestKind::Handover | RequestKind::Command => {}
                 }
             }
             Some(LinkOwner::PubSub(..)) | None => {}

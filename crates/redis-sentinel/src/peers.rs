@@ -103,7 +103,7 @@ impl Group {
     /// Handles another sentinel's hello message.
     pub(crate) fn on_hello(&mut self, shared: &mut MonitorShared, hello: &Hello) {
         self.upsert_sentinel(shared, hello.id, &hello.address);
-        shared.raise_epoch(hello.epoch);
+        shared.raise_epoch(&self.name, hello.epoch);
         if hello.config_epoch <= self.config_epoch {
             return;
         }
@@ -148,7 +148,9 @@ impl Group {
         let period = shared.periods.publish;
         let due = |at: Option<Millis>| at.is_none_or(|at| now.since(at) >= period);
         let publish = self.settings.command("PUBLISH");
-        for server in self.servers.values_mut() {
+        // A paused `PUBLISH` would hold up the commands that end the pause.
+        let paused = self.is_handing_over().then_some(self.master);
+        for (_, server) in self.servers.iter_mut().filter(|(id, _)| Some(**id) != paused) {
             if due(server.hello_sent_at) && server.commands.link.is_open() {
                 let text = text(&server.commands);
                 server.commands.send(shared, RequestKind::Command, &[publish, CHANNEL, &text]);

@@ -74,7 +74,7 @@ impl Monitor {
         let effect_count = self.shared.effects.len();
         let is_known = self.remove(name);
         // Suppress `-monitor`: subscribers keep receiving this group's events.
-        let is_event = |effect: &crate::Effect| matches!(effect, crate::Effect::Publish { .. });
+        let is_event = |effect: &crate::Effect| matches!(effect, crate::Effect::Publish(_));
         let new = self.shared.effects.split_off(effect_count);
         self.shared.effects.extend(new.into_iter().filter(|effect| !is_event(effect)));
         is_known

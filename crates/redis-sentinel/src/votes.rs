@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use slotward_types::{Millis, NodeId};
 
-use crate::Address;
 use crate::group::Group;
-use crate::monitor::{Effect, Monitor, MonitorShared};
+use crate::monitor::{Monitor, MonitorShared};
+use crate::{Address, Notice, Subject};
 
 /// The reply to `SENTINEL IS-MASTER-DOWN-BY-ADDR`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -44,16 +44,15 @@ impl Monitor {
 impl Group {
     /// Votes if `epoch` is newer than both our last vote and the master's config epoch.
     pub(crate) fn vote_for(&mut self, shared: &mut MonitorShared, candidate: NodeId, epoch: u64) {
-        shared.raise_epoch(epoch);
+        shared.raise_epoch(&self.name, epoch);
         let newest = self.vote.map_or(0, |(_, epoch)| epoch).max(self.config_epoch);
         if epoch <= newest || self.suspended {
             return;
         }
         self.vote = Some((candidate, epoch));
         shared.persist();
-        let message = format!("{candidate} {epoch}");
-        let notify = Some(self.name.clone());
-        shared.effects.push(Effect::Publish { channel: "+vote-for-leader", message, notify });
+        let notice = Notice::new("+vote-for-leader", &self.name, Subject::Nothing);
+        shared.publish(notice.with_details(format!("{candidate} {epoch}")));
         if candidate != shared.me.id {
             // Give the candidate time to finish.
             self.next_attempt_at = shared.now + self.retry_delay(shared);

@@ -375,6 +375,19 @@ impl SentinelConfig {
         self.security.as_ref().map(|security| security.port).filter(|port| *port != 0)
     }
 
+    /// The port to announce to TLS clients, if there is a TLS port.
+    pub(crate) fn announced_tls_port(&self, me: &SentinelAddress) -> Option<u16> {
+        let tls_port = self.tls_port()?;
+        // As in Redis, `announce-port` stands for the port that other sentinels connect to.
+        let is_announced =
+            tls_port == self.port || (self.servers_tls.is_some() && me.port != self.port);
+        Some(match self.settings.settings().cluster_announce_tls_port {
+            0 if is_announced => me.port,
+            0 => tls_port,
+            announced => announced,
+        })
+    }
+
     /// The gRPC port.
     pub(crate) fn grpc_port(&self, me: &SentinelAddress) -> u16 {
         self.grpc_port.unwrap_or(me.grpc_port)

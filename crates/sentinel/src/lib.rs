@@ -3,9 +3,10 @@
 //!
 //! Contains openraft and its storage (`raft`), peer discovery (`discovery`), the I/O driver of
 //! [`slotward_failover::SentinelMachine`] (`control`), the I/O driver of
-//! [`slotward_redis_sentinel::Monitor`] for groups of non-Slotward servers (`watched`), and the
-//! RESP server on port 26379 (`resp`). Failure detection and promotion decisions belong to
-//! `failover`, and the wire formats between processes to `proto`.
+//! [`slotward_redis_sentinel::Monitor`] for groups of non-Slotward servers (`watched`), the Pub/Sub
+//! events and scripts of both (`events`), and the RESP server on port 26379 (`resp`). Failure
+//! detection and promotion decisions belong to `failover`, and the wire formats between processes
+//! to `proto`.
 //!
 //! Three threads have a runtime each, so that blocking never delays a heartbeat: `sentinel-raft`
 //! (openraft), `sentinel-ctl` (node streams and the state machine) and `sentinel-resp`. Two more do
@@ -23,6 +24,7 @@ mod discovery;
 mod disk;
 mod embedded;
 mod encryption;
+mod events;
 mod grpc;
 mod http;
 mod layout;

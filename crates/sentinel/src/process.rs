@@ -197,7 +197,8 @@ impl Sentinel {
             timing: config.timing.clone(),
         };
         spawn_on(&control.handle, control::run(context, inbox, topology, applied_queue));
-        spawn_on(&control.handle, peers.clone().watch(group.clone(), handle.clone()));
+        let has_clients = config.embedded.is_none();
+        spawn_on(&control.handle, peers.clone().watch(group.clone(), handle.clone(), has_clients));
         if config.embedded.is_some() {
             spawn_on(&control.handle, control::assign_voters(group.clone(), handle.clone()));
         } else {
@@ -207,7 +208,7 @@ impl Sentinel {
             );
         }
         spawn_on(&control.handle, control::forget_departed_nodes(handle.clone()));
-        let watched = start_watching(&config, id, address.port, &handle, &failure, &resp.handle)?;
+        let watched = start_watching(&config, id, &address, &handle, &failure, &resp.handle)?;
         let discovery = Discovery {
             announce_hostnames: config.announce_hostnames,
             group: group.clone(),
@@ -372,19 +373,21 @@ fn adjust_open_files_limit(mut config: SentinelConfig) -> SentinelConfig {
 fn start_watching(
     config: &SentinelConfig,
     id: NodeId,
-    port: u16,
+    address: &SentinelAddress,
     control: &Control,
     failure: &Failure,
     handle: &Handle,
 ) -> Result<MonitoredGroups, SentinelError> {
+    // Other sentinels connect with TLS if the servers need it.
+    let tls_port = config.announced_tls_port(address).filter(|_| config.servers_tls.is_some());
     let start = watched::StartOptions {
         config: config.settings.clone(),
         file: config.file.clone(),
         dir: config.dir.clone(),
         id,
-        port,
+        port: tls_port.unwrap_or(address.port),
         tls: config.servers_tls.clone(),
-        control: control.clone(),
+        events: control.events.clone(),
         failure: failure.clone(),
         handle: handle.clone(),
     };
@@ -414,6 +417,7 @@ fn group_config(
         connector: config.connector(),
         open_formation: config.has_open_formation(),
         zone: config.settings.settings().zone.clone(),
+        tls_port: config.announced_tls_port(address),
         embedded: config.embedded,
         discovers_via_masters: !config.monitors.is_empty(),
         quorum: config.quorum(address),

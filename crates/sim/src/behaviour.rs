@@ -148,8 +148,8 @@ fn a_sentinel_accepts_a_manual_failover() {
     let took = time_to_failover(&mut world, master);
     assert!(took < 200, "{took} ms");
     world.run_for(500);
-    let channels: Vec<&str> = world.published.iter().map(|(_, channel, _)| *channel).collect();
-    for channel in ["+switch-master", "+slave", "+new-epoch", "+failover-end"] {
+    let channels = &world.published;
+    for channel in ["+try-failover", "+selected-slave", "+promoted-slave"] {
         assert!(channels.contains(&channel), "{channel} is not among {channels:?}");
     }
 }

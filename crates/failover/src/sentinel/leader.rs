@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use slotward_topology::{DivergencePoint, Features, Member, Phase, Shard, ShardId, Topology};
 use slotward_types::{Epoch, Millis, NodeId, ReplOffset};
 
-use super::announce::{instance, publish, publish_master};
+use super::announce::{publish, publish_failover_start};
 use super::disks::DiskHandovers;
 use super::watch::WatchedNode;
 use super::{MasterOffsets, SentinelEffect};
@@ -394,12 +394,12 @@ impl LeaderState {
             return;
         }
         if view.is_down(shard) {
-            publish_master(effects, "+try-failover", view.topology, shard, "");
+            publish_failover_start(effects, shard);
             self.failovers.insert(shard.id, Failover::new(now, shard.epoch, Reason::Down));
         } else if must_end_epoch(now, view, shard) && view.is_reachable(now, shard.master) {
             self.failovers.insert(shard.id, Failover::new(now, shard.epoch, Reason::Confirm));
         } else if let Some(to) = self.disk_handovers.begin(now, view, shard) {
-            publish_master(effects, "+try-failover", view.topology, shard, "");
+            publish_failover_start(effects, shard);
             let reason = Reason::HandOver { to };
             self.failovers.insert(shard.id, Failover::new(now, shard.epoch, reason));
         }
@@ -423,7 +423,7 @@ impl LeaderState {
             let unaccepted = Reason::Takeover { to, accepts_split_brain: false };
             let is_replaced = |it| it == Reason::Down || (accepts_split_brain && it == unaccepted);
             if running.is_none_or(is_replaced) {
-                publish_master(effects, "+try-failover", view.topology, shard, "");
+                publish_failover_start(effects, shard);
                 let reason = Reason::Takeover { to, accepts_split_brain };
                 self.failovers.insert(shard.id, Failover::new(now, shard.epoch, reason));
             }
@@ -438,7 +438,7 @@ impl LeaderState {
         });
         let Some(member) = eligible else {
             let channel = "-failover-abort-no-good-slave";
-            publish_master(effects, channel, view.topology, shard, "");
+            publish(effects, channel, shard.master.node);
             return;
         };
         let consent =
@@ -448,7 +448,7 @@ impl LeaderState {
         } else {
             Reason::Forced { to: request.to.map(|_| member.node) }
         };
-        publish_master(effects, "+try-failover", view.topology, shard, "");
+        publish_failover_start(effects, shard);
         self.failovers.insert(shard.id, Failover::new(now, shard.epoch, reason));
     }
 }
@@ -557,13 +557,7 @@ impl Failover {
                 if now.since(self.started_at) > FORCE_TIMEOUT =>
             {
                 if self.fence(now, view, shard).is_none() {
-                    publish_master(
-                        effects,
-                        "-failover-abort-split-brain",
-                        view.topology,
-                        shard,
-                        "",
-                    );
+                    publish(effects, "-failover-abort-split-brain", shard.master.node);
                 }
                 return Decision::GiveUp;
             }
@@ -593,7 +587,7 @@ impl Failover {
             } else {
                 "-failover-abort-no-good-slave"
             };
-            publish_master(effects, channel, view.topology, shard, "");
+            publish(effects, channel, shard.master.node);
             return Decision::GiveUp;
         }
         if has_successor && may_propose { Decision::CheckMajority } else { Decision::Wait }
@@ -679,7 +673,7 @@ impl Failover {
                 return Decision::Wait;
             }
             let channel = "-failover-abort-slave-timeout";
-            publish_master(effects, channel, view.topology, shard, "");
+            publish(effects, channel, shard.master.node);
             return Decision::Commit(shard.master, PromotionBasis::Confirmed);
         }
         let first = self.prepare_sent_at.is_none();
@@ -693,8 +687,8 @@ impl Failover {
                 None => self.prepare_effect(shard.master.node, None, shard),
                 Some(consent) => self.prepare_effect(to, Some(consent.history.offset), shard),
             });
-            if let Some(node) = view.topology.nodes.get(&to).filter(|_| first) {
-                publish(effects, "+selected-slave", instance(view.topology, shard, node));
+            if first {
+                publish(effects, "+selected-slave", to);
             }
         }
         Decision::Wait
@@ -866,8 +860,11 @@ impl Failover {
         basis: PromotionBasis,
         effects: &mut Vec<SentinelEffect>,
     ) {
-        if let Some(node) = view.topology.nodes.get(&to.node).filter(|_| to != shard.master) {
-            publish(effects, "+promoted-slave", instance(view.topology, shard, node));
+        if to.node != shard.master.node {
+            if !matches!(self.reason, Reason::HandOver { .. }) {
+                publish(effects, "+selected-slave", to.node);
+            }
+            publish(effects, "+promoted-slave", to.node);
         }
         let divergence = self.divergence(view, shard, to, basis);
         let entry =

@@ -8,7 +8,7 @@ use slotward_topology::{
 };
 use slotward_types::{Epoch, Millis, NodeId, ReplOffset};
 
-use super::announce::{instance, publish, publish_data_loss, publish_master, publish_new_epoch};
+use super::announce::publish;
 use super::disks::disk_event;
 use super::leader::{Fencing, LeaderState, LeaderView};
 use super::requests::RecentRequests;
@@ -204,6 +204,11 @@ impl SentinelMachine {
         &self.topology
     }
 
+    /// The last heartbeat from the node's current incarnation.
+    pub fn heartbeat(&self, node: NodeId) -> Option<&Heartbeat> {
+        self.nodes.get(&node)?.heartbeat.as_ref()
+    }
+
     /// Returns a node's status.
     pub fn status(&self, now: Millis, node: NodeId) -> Option<NodeStatus> {
         self.topology.nodes.get(&node)?;
@@ -386,11 +391,8 @@ impl SentinelMachine {
         }
         self.streams.retain(|_, node| *node != member.node);
         self.streams.insert(stream, member.node);
-        if restarted
-            && let (Some(shard), Some(node)) =
-                (self.topology.shard_of(member.node), self.topology.nodes.get(&member.node))
-        {
-            publish(effects, "+reboot", instance(&self.topology, shard, node));
+        if restarted {
+            publish(effects, "+reboot", member.node);
         }
         let topology = ToNode::Topology(Arc::clone(&self.topology));
         effects.push(SentinelEffect::ToNode(member.node, topology));
@@ -528,7 +530,6 @@ impl SentinelMachine {
         let Some(shard) = self.topology.shards.get(&id) else { return };
         if shard.master == beat.from && self.awaiting_serve.get(&id) == Some(&beat.epoch) {
             self.awaiting_serve.remove(&id);
-            publish_master(effects, "+failover-end", &self.topology, shard, "");
             if self.topology.version > self.log_end
                 && let Some(node) = self.topology.nodes.get(&beat.from.node)
             {
@@ -642,13 +643,11 @@ impl SentinelMachine {
         for shard in topology.shards.values() {
             let Some(old) = before.shards.get(&shard.id) else { continue };
             if old.epoch < shard.epoch {
-                publish_new_epoch(effects, &before, old, &topology, shard);
                 self.awaiting_serve.insert(shard.id, shard.epoch);
                 self.next_health_at = self.next_health_at.min(now + self.health_delay());
                 // A new epoch resets the down state.
                 self.odown.remove(&shard.id);
             }
-            publish_data_loss(effects, old, &topology, shard);
         }
         if before.generation() < topology.generation() {
             if topology.version > self.log_end {
@@ -730,10 +729,7 @@ impl SentinelMachine {
                     topology.shard_of(node.id),
                     down.then(|| watched.downtime(now, listening_since)),
                 )));
-                if let Some(shard) = topology.shard_of(node.id) {
-                    let channel = if down { "+sdown" } else { "-sdown" };
-                    publish(effects, channel, instance(&topology, shard, node));
-                }
+                publish(effects, if down { "+sdown" } else { "-sdown" }, node.id);
             }
         }
         // A learner grants no lease, so it has none to stop. A revocation would outlast the
@@ -881,8 +877,9 @@ impl SentinelMachine {
         let quorum = self.voters.len() / 2 + 1;
         if down >= quorum && self.odown.insert(shard.id) {
             self.next_health_at = Millis(0);
-            let quorum = format!(" #quorum {down}/{quorum}");
-            publish_master(effects, "+odown", &self.topology, shard, &quorum);
+            let node = shard.master.node;
+            let details = format!("#quorum {down}/{quorum}");
+            effects.push(SentinelEffect::Publish { channel: "+odown", node, details });
             if let Some(node) = self.topology.nodes.get(&shard.master.node) {
                 let name = address(node);
                 let total = self.voters.len();
@@ -892,7 +889,7 @@ impl SentinelMachine {
                 effects.push(SentinelEffect::RecordEvent(event));
             }
         } else if down < quorum && self.odown.remove(&shard.id) {
-            publish_master(effects, "-odown", &self.topology, shard, "");
+            publish(effects, "-odown", shard.master.node);
         }
     }
 

@@ -112,12 +112,15 @@ pub enum SentinelEffect {
         /// The node's client port.
         port: u16,
     },
-    /// Publish to subscribers, as Redis's sentinels do.
+    /// Publish to subscribers, as Redis's sentinels do. The caller derives the events that follow from
+    /// the topology, such as `+switch-master`.
     Publish {
-        /// The channel: `+sdown`, `+switch-master`…
+        /// The channel: `+sdown`, `+try-failover`…
         channel: &'static str,
-        /// The text, in the format of Redis Sentinel.
-        message: String,
+        /// The node that the event is about. Its address depends on the subscriber.
+        node: NodeId,
+        /// The words that follow the node's description, if any.
+        details: String,
     },
     /// Record an event in the cluster history.
     RecordEvent(ClusterEvent),

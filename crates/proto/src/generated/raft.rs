@@ -48,6 +48,9 @@ pub struct Sentinel {
     /// Its `zone` setting. Set only when a sentinel describes itself.
     #[prost(string, tag = "7")]
     pub zone: ::prost::alloc::string::String,
+    /// The port for TLS clients, or 0 if it has none. Set only when a sentinel describes itself.
+    #[prost(uint32, tag = "8")]
+    pub tls_port: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct HelloRequest {

@@ -198,8 +198,8 @@ impl World {
             Effect::Request { link, request: request_kind, words: argv } => {
                 self.send(index, Delivery::Request(link, request_kind, argv));
             }
-            Effect::Publish { channel, message, .. } => {
-                self.emitted.push((index, channel, message))
+            Effect::Publish(notice) => {
+                self.emitted.push((index, notice.channel, notice.to_string()))
             }
             Effect::MasterChanged { is_leader: true, to, .. } => {
                 let epoch = self.sentinels[index].disk.groups[GROUP].config_epoch;

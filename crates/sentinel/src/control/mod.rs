@@ -7,6 +7,7 @@
 //! **Invariant:** the state machine receives a new topology before the outcome of the proposal that
 //! produced it.
 
+mod announcer;
 mod clock;
 mod departed;
 mod directory;
@@ -36,10 +37,11 @@ use slotward_proto::{FromSentinel, InvalidMessage};
 use slotward_tasks::{Timer, tick_after};
 use slotward_topology::{Deployment, Features, Health, ShardId, Timing, Topology};
 use slotward_types::{Incarnation, Millis, NodeId};
-use tokio::sync::{broadcast, mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
+use crate::events::Events;
 use crate::raft::{ClusterHistory, Group, GroupId, RaftId, Status, history_entry};
 
 pub(crate) use clock::now;
@@ -62,16 +64,6 @@ const TIMING_RETRY_INTERVAL: Millis = Millis(1000);
 const INBOX_CAPACITY: usize = 4096;
 /// Maximum number of messages queued for a node before its stream is closed.
 const OUTBOX_CAPACITY: usize = 256;
-const EVENTS_CAPACITY: usize = 4096;
-
-/// A message for subscribers.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct PublishedEvent {
-    /// `+sdown`, `+switch-master`…
-    pub(crate) channel: &'static str,
-    /// The payload.
-    pub(crate) message: String,
-}
 
 /// A snapshot of the sentinel's state.
 #[derive(Debug, Clone)]
@@ -96,6 +88,8 @@ pub(crate) struct SentinelView {
     pub(crate) liveness: BTreeMap<RaftId, (Duration, bool)>,
     /// The zones that the sentinels have announced.
     pub(crate) zones: BTreeMap<RaftId, String>,
+    /// The ports for TLS clients that the sentinels have announced.
+    pub(crate) tls_ports: BTreeMap<RaftId, u16>,
     /// The connected nodes that ignore this topology, each with the version of its own.
     pub(crate) nodes_ahead: BTreeMap<NodeId, u64>,
     /// The hosts that clients cannot reach by name yet.
@@ -161,7 +155,8 @@ type Outbox = mpsc::Sender<Result<SentinelMessage, tonic::Status>>;
 #[derive(Clone)]
 pub(crate) struct Control {
     inbox: mpsc::Sender<Message>,
-    events: broadcast::Sender<Arc<PublishedEvent>>,
+    /// The Pub/Sub events.
+    pub(crate) events: Events,
 }
 
 /// The receiving end of [`Control`].
@@ -173,8 +168,7 @@ impl Control {
     /// Creates a handle and the task's inbox.
     pub(crate) fn new() -> (Control, Inbox) {
         let (inbox, messages) = mpsc::channel(INBOX_CAPACITY);
-        let (events, _) = broadcast::channel(EVENTS_CAPACITY);
-        (Control { inbox, events }, Inbox { messages })
+        (Control { inbox, events: Events::new() }, Inbox { messages })
     }
 
     /// Returns a snapshot of the sentinel's state, or `None` during shutdown.
@@ -261,18 +255,6 @@ impl Control {
         let _ = self.inbox.send(Message::Timing(timing)).await;
     }
 
-    /// Subscribes to all future events.
-    pub(crate) fn subscribe(&self) -> broadcast::Receiver<Arc<PublishedEvent>> {
-        self.events.subscribe()
-    }
-
-    /// Logs an event and publishes it to subscribers.
-    pub(crate) fn publish(&self, channel: &'static str, message: String) {
-        tracing::info!("{channel} {message}");
-        // There may be no subscribers.
-        let _ = self.events.send(Arc::new(PublishedEvent { channel, message }));
-    }
-
     async fn send_event(&self, event: SentinelEvent) {
         // Fails only when the task has ended.
         let _ = self.inbox.send(Message::Event(event)).await;
@@ -295,6 +277,7 @@ pub(crate) struct TaskContext {
 struct Task {
     context: TaskContext,
     machine: SentinelMachine,
+    announcer: announcer::Announcer,
     /// The open stream of each node.
     streams: BTreeMap<NodeId, Stream>,
     lifelines: lifelines::Lifelines,
@@ -359,6 +342,8 @@ pub(crate) async fn run(
     topology: Arc<Topology>,
     mut applied: mpsc::UnboundedReceiver<Arc<Topology>>,
 ) {
+    let events = context.control.events.clone();
+    let announcer = announcer::Announcer::new(events, context.group.clone(), Arc::clone(&topology));
     let config = SentinelConfig {
         id: SentinelId(context.group.raft_id()),
         revoked: context.revocations.initial(),
@@ -370,6 +355,7 @@ pub(crate) async fn run(
     let now = clock::now();
     let mut task = Task {
         machine: SentinelMachine::new(now, config),
+        announcer,
         streams: BTreeMap::new(),
         lifelines: lifelines::Lifelines::default(),
         views: views::Views::default(),
@@ -625,8 +611,16 @@ impl Task {
 
     fn step(&mut self, event: SentinelEvent) {
         let mut effects = std::mem::take(&mut self.effects);
+        let heard = match &event {
+            SentinelEvent::FromNode(_, ToSentinel::Heartbeat(beat)) => Some(beat.from.node),
+            _ => None,
+        };
         self.machine.step(clock::now(), event, &mut effects);
+        self.announcer.on_topology(&self.machine);
         effects.drain(..).for_each(|effect| self.perform(effect));
+        if let Some(node) = heard {
+            self.announcer.on_heartbeat(&self.machine, node);
+        }
         self.effects = effects;
     }
 
@@ -648,7 +642,9 @@ impl Task {
                     control.send_event(SentinelEvent::Probed(node, reached)).await;
                 });
             }
-            SentinelEffect::Publish { channel, message } => control.publish(channel, message),
+            SentinelEffect::Publish { channel, node, details } => {
+                self.announcer.publish(channel, node, &details)
+            }
             SentinelEffect::RecordEvent(event) => self.pending_events.add(clock::now(), event),
         }
     }
@@ -692,6 +688,7 @@ impl Task {
             history: self.context.group.history(),
             uncommitted_events: Vec::new(),
             zones: self.context.group.zones(),
+            tls_ports: self.context.group.tls_ports(),
             nodes_ahead: self.machine.nodes_ahead(),
             stale_hosts: self.context.group.addresses().stale_hosts(),
             greeted_by: self.context.group.greeted_by().clone(),

@@ -9,14 +9,14 @@ use slotward_failover::{ClusterEvent, EventKind, PeerMessage, SentinelId};
 use slotward_proto::control::PeerEnvelope;
 use slotward_proto::control::control_client::ControlClient;
 use slotward_proto::raft::raft_client::RaftClient;
+use slotward_redis_sentinel::Subject;
 use slotward_tasks::Ticker;
-use slotward_topology::Topology;
-use slotward_types::host_port;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use tonic::transport::Channel;
 
-use super::Control;
+use super::{Control, SentinelView};
+use crate::events::{Endpoint, Event};
 use crate::raft::{Group, Member, RaftId, Status, open_channel};
 
 const SEND_TIMEOUT: Duration = Duration::from_millis(500);
@@ -38,6 +38,7 @@ pub(crate) struct Peers {
 #[derive(Debug, Clone, Copy)]
 struct Liveness {
     last_reply: Instant,
+    has_replied: bool,
     down: bool,
 }
 
@@ -93,15 +94,20 @@ impl Peers {
         })
     }
 
-    /// Pings peers forever, and publishes an event when one goes down or recovers. The leader pings
-    /// all members; the others ping only the voters, since all-to-all traffic would dominate with a
-    /// sentinel in every node.
-    pub(crate) async fn watch(self, group: Group, control: Control) {
+    /// Pings peers forever, and publishes an event when one appears, goes down or recovers. The
+    /// leader pings all members; the others ping only the voters, since all-to-all traffic would
+    /// dominate with a sentinel in every node.
+    pub(crate) async fn watch(self, group: Group, control: Control, has_clients: bool) {
+        let mut announced: BTreeMap<RaftId, Member> = BTreeMap::new();
         let mut ticker = Ticker::new(HELLO_INTERVAL);
         loop {
             group.scale_timeouts_to_rtt();
             let Status { is_leader: leading, mut members, voters, .. } = group.status();
+            announced.retain(|id, member| members.get(id) == Some(&*member));
             members.retain(|id, _| *id != group.raft_id() && (leading || voters.contains(id)));
+            // Before the view is taken, so that it has their TLS ports.
+            let replied: Vec<RaftId> =
+                members.keys().copied().filter(|id| self.has_replied(*id)).collect();
             let Some(view) = control.view().await else { return };
             let down_after = Duration::from_millis(view.topology.timing.down_after.0);
             self.liveness
@@ -110,7 +116,11 @@ impl Peers {
                 .retain(|id, _| members.contains_key(id));
             for (id, member) in members {
                 let down = self.is_down(id, down_after);
-                self.set_down(&control, &view.topology, id, &member, down);
+                self.set_down(&control, &view, id, &member, down);
+                if has_clients && !announced.contains_key(&id) && replied.contains(&id) {
+                    publish(&control, &view, "+sentinel", id, &member);
+                    announced.insert(id, member.clone());
+                }
                 slotward_tasks::spawn(self.clone().send_hello(group.clone(), id, member));
             }
             ticker.tick().await;
@@ -119,16 +129,18 @@ impl Peers {
 
     fn is_down(&self, id: RaftId, down_after: Duration) -> bool {
         let mut liveness = self.liveness.lock().expect("the lock is not poisoned");
-        let liveness = liveness
-            .entry(id)
-            .or_insert_with(|| Liveness { last_reply: Instant::now(), down: false });
+        let liveness = liveness.entry(id).or_insert_with(|| Liveness {
+            last_reply: Instant::now(),
+            has_replied: false,
+            down: false,
+        });
         liveness.last_reply.elapsed() > down_after.max(HELLO_INTERVAL * 3)
     }
 
     fn set_down(
         &self,
         control: &Control,
-        topology: &Topology,
+        view: &SentinelView,
         id: RaftId,
         member: &Member,
         down: bool,
@@ -139,22 +151,22 @@ impl Peers {
             return;
         }
         liveness.down = down;
-        let (host, port) = host_port::split(&member.resp).unwrap_or((&member.resp, "0"));
         let channel = if down { "+sdown" } else { "-sdown" };
         let (kind, text) = match down {
             true => (EventKind::Silent, format!("sentinel {} is unreachable", member.resp)),
             false => (EventKind::Heard, format!("sentinel {} is reachable again", member.resp)),
         };
         control.record(ClusterEvent::new(kind, text).with_address(&member.resp));
-        // Redis Sentinel emits this event once per monitored master.
-        for shard in topology.shards.values() {
-            let Some(master) = topology.nodes.get(&shard.master.node) else { continue };
-            let at = format!("@ {} {} {}", shard.name, master.host, master.port);
-            control.publish(channel, format!("sentinel {} {host} {port} {at}", member.id));
+        publish(control, view, channel, id, member);
+        if view.topology.shards.is_empty() {
+            tracing::info!("{channel} sentinel {} {}", member.id, member.resp);
         }
-        if topology.shards.is_empty() {
-            tracing::info!("{channel} sentinel {} {host} {port}", member.id);
-        }
+    }
+
+    /// Whether the peer has replied, and so has told its TLS port.
+    fn has_replied(&self, id: RaftId) -> bool {
+        let liveness = self.liveness.lock().expect("the lock is not poisoned");
+        liveness.get(&id).is_some_and(|liveness| liveness.has_replied && !liveness.down)
     }
 
     async fn send_hello(self, group: Group, id: RaftId, member: Member) {
@@ -171,7 +183,27 @@ impl Peers {
             let mut liveness = self.liveness.lock().expect("the lock is not poisoned");
             if let Some(liveness) = liveness.get_mut(&id) {
                 liveness.last_reply = Instant::now();
+                liveness.has_replied = true;
             }
         }
+    }
+}
+
+/// Publishes an event about another sentinel once for each master, as Redis Sentinel does.
+fn publish(
+    control: &Control,
+    view: &SentinelView,
+    channel: &'static str,
+    id: RaftId,
+    member: &Member,
+) {
+    for shard in view.topology.shards.values() {
+        let Some(master) = view.topology.nodes.get(&shard.master.node) else { continue };
+        let subject = Subject::Sentinel {
+            id: member.id.clone(),
+            sentinel: Endpoint::sentinel(member, view.tls_ports.get(&id).copied()),
+            master: Endpoint::node(master),
+        };
+        control.events.publish(Event::new(channel, &shard.name, subject));
     }
 }

@@ -27,6 +27,7 @@ pub(super) struct AnnouncedFeatures {
     by_member: BTreeMap<RaftId, Features>,
     keys_serials: BTreeMap<RaftId, u64>,
     zones: BTreeMap<RaftId, String>,
+    tls_ports: BTreeMap<RaftId, u32>,
     /// The last known features common to all members.
     common: Features,
     on_disk: Features,
@@ -64,16 +65,18 @@ impl Group {
             keys_serial,
             is_retired: self.is_retired(),
             zone: self.inner.zone.clone(),
+            tls_port: self.inner.tls_port.map_or(0, u32::from),
             ..self.me().into()
         }
     }
 
-    /// Records a peer's announced features, key serial and zone.
+    /// Records a peer's announced features, key serial, zone and TLS port.
     pub(super) fn record_features(&self, sentinel: &Sentinel) {
         if let Ok(member) = Member::try_from(sentinel.clone()) {
             self.announced().by_member.insert(raft_id(&member), Features(sentinel.features));
             self.announced().keys_serials.insert(raft_id(&member), sentinel.keys_serial);
             self.announced().zones.insert(raft_id(&member), sentinel.zone.clone());
+            self.announced().tls_ports.insert(raft_id(&member), sentinel.tls_port);
         }
     }
 
@@ -82,6 +85,13 @@ impl Group {
         let mut zones = self.announced().zones.clone();
         zones.insert(self.raft_id(), self.inner.zone.clone());
         zones
+    }
+
+    /// The TLS ports that other members have announced.
+    pub(crate) fn tls_ports(&self) -> BTreeMap<RaftId, u16> {
+        let valid = |port: u32| u16::try_from(port).ok().filter(|port| *port != 0);
+        let announced = self.announced();
+        announced.tls_ports.iter().filter_map(|(id, port)| Some((*id, valid(*port)?))).collect()
     }
 
     /// Records the features and term from a hello reply.
@@ -190,6 +200,7 @@ impl Group {
             announced.by_member.retain(|id, _| members.contains_key(id) || known.contains(id));
             announced.keys_serials.retain(|id, _| members.contains_key(id));
             announced.zones.retain(|id, _| members.contains_key(id));
+            announced.tls_ports.retain(|id, _| members.contains_key(id));
             if members.is_empty() {
                 return;
             }

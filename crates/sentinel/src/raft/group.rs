@@ -55,6 +55,8 @@ pub(crate) struct GroupConfig {
     pub(crate) open_formation: bool,
     /// This sentinel's zone, or empty.
     pub(crate) zone: String,
+    /// The port that this sentinel announces to TLS clients, if it serves them.
+    pub(crate) tls_port: Option<u16>,
     /// Set if this sentinel, and so every member, is embedded in a data node.
     pub(crate) embedded: Option<EmbeddedMode>,
     /// Whether peers are discovered through the monitored masters.
@@ -147,6 +149,7 @@ pub(super) struct Inner {
     raft_id: RaftId,
     addresses: Arc<AddressBook>,
     pub(super) zone: String,
+    pub(super) tls_port: Option<u16>,
     pub(super) retirement: Mutex<Retirement>,
     /// Whether the leader has said that this sentinel is not a member. Its own log may disagree, if
     /// that was restored from an old copy.
@@ -229,6 +232,7 @@ impl Group {
             me: config.me,
             addresses: config.addresses,
             zone: config.zone,
+            tls_port: config.tls_port,
             retirement: Mutex::new(Retirement::read(&config.dir)),
             is_excluded: AtomicBool::new(false),
             greeted_by: Mutex::default(),

@@ -88,6 +88,7 @@ impl From<&Member> for wire::Sentinel {
             keys_serial: 0,
             is_retired: false,
             zone: String::new(),
+            tls_port: 0,
         }
     }
 }

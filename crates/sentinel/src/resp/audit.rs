@@ -1,22 +1,15 @@
 //! The audit log: one line per audited command, with the client that sent it.
 
 use std::sync::{Mutex, MutexGuard};
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use slotward_commands::{AuditClient, AuditRepeats, CommandId, Flags};
-use slotward_types::UnixMillis;
 
-use super::commands::{Call, HandlerResult};
+use super::commands::{Call, HandlerResult, unix_now};
 use super::table::TABLE;
 
 /// Counts the repeats in a flood of audited commands.
 #[derive(Debug, Default)]
 pub(super) struct Audit(Mutex<AuditRepeats>);
-
-fn now() -> UnixMillis {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH);
-    UnixMillis(now.map_or(0, |now| now.as_millis() as i64))
-}
 
 impl Audit {
     fn repeats(&self) -> MutexGuard<'_, AuditRepeats> {
@@ -25,7 +18,7 @@ impl Audit {
 
     /// Logs the counts of repeats. Call periodically.
     pub(super) fn tick(&self) {
-        let counts = self.repeats().take_counts(now());
+        let counts = self.repeats().take_counts(unix_now());
         for (action, count) in counts {
             tracing::info!(
                 command = action.command,

@@ -1,8 +1,10 @@
 //! A sentinel's command table, and the handlers of its general commands.
 
+use std::sync::atomic::Ordering;
+
 use slotward_commands::{
-    AccessScope, Channels, CommandId, CommandLookup, Flags, command_count, command_docs,
-    command_info, command_list,
+    AccessScope, Channels, CmdError, CommandId, CommandLookup, Flags, command_count, command_docs,
+    command_getkeys, command_getkeysandflags, command_info, command_list,
 };
 use slotward_encryption::key_store;
 use slotward_failover::FailoverRequest;
@@ -12,8 +14,8 @@ use slotward_types::{Epoch, REDIS_VERSION, UnixMillis, slot_of};
 
 use super::server::Server;
 use super::session::Session;
-use super::table::{ADMIN, AUDITED, FAST, NO_AUTH, PUBSUB, Row, TABLE};
-use super::{audit, clients, sentinel, users, watched};
+use super::table::{ADMIN, AUDITED, FAST, NO_AUTH, PUBSUB, Row, SLOW, TABLE};
+use super::{acl, audit, clients, sentinel, users, watched};
 use crate::control::{SentinelView, now};
 
 const SLOTWARD_VERSION: &str = env!("CARGO_PKG_VERSION");
@@ -66,21 +68,23 @@ pub(crate) enum FollowUp {
 /// A handler's result. The error is the full reply text, including the error code.
 pub(crate) type HandlerResult = Result<(), String>;
 
+const PUBLISH: Flags = FAST.union(Flags::PUBSUB).union(Flags::MAY_REPLICATE);
 const ABOUT_CLIENTS: (&str, &str) = ("2.4.0", "Manages client connections.");
 
 /// Every command.
 pub(super) static COMMANDS: &[Row] = &[
-    Row::new("acl", -2, ADMIN, ("6.0.0", "Manages users and permissions."), container)
-        .with_subcommands(users::ACL),
-    Row::new("auth", -2, NO_AUTH, ("1.0.0", "Authenticates as a user."), users::auth),
-    Row::new("client", -2, FAST, ABOUT_CLIENTS, container).with_subcommands(clients::CLIENT),
+    Row::new("acl", -2, SLOW, ("6.0.0", "Manages users and permissions."), container)
+        .with_subcommands(acl::ACL),
+    Row::connection("auth", -2, NO_AUTH, ("1.0.0", "Authenticates as a user."), users::auth),
+    Row::new("client", -2, SLOW, ABOUT_CLIENTS, container).with_subcommands(clients::CLIENT),
     Row::new("cluster", -2, FAST, ("3.0.0", "Inspects the cluster topology."), container)
         .with_subcommands(CLUSTER),
-    Row::new("command", -1, FAST, ("2.8.13", "Describes the commands."), command)
+    Row::connection("command", -1, SLOW, ("2.8.13", "Describes the commands."), command)
         .with_subcommands(COMMAND),
-    Row::new("hello", -1, NO_AUTH, ("6.0.0", "Negotiates the protocol version."), hello),
-    Row::new("info", -1, FAST, ("1.0.0", "Returns the sentinel's state and statistics."), info),
-    Row::new(
+    Row::connection("hello", -1, NO_AUTH, ("6.0.0", "Negotiates the protocol version."), hello),
+    Row::new("info", -1, SLOW, ("1.0.0", "Returns the sentinel's state and statistics."), info)
+        .with_categories(&["dangerous"]),
+    Row::connection(
         "ping",
         -1,
         FAST.union(Flags::WHILE_SUBSCRIBED),
@@ -89,23 +93,24 @@ pub(super) static COMMANDS: &[Row] = &[
     ),
     Row::new("psubscribe", -2, PUBSUB, ("2.0.0", "Subscribes to events by pattern."), psubscribe)
         .with_channels(AccessScope::channels(Channels::Patterns(1))),
-    Row::new("publish", 3, PUBSUB, ("2.0.0", "Accepts a peer's hello message."), publish),
+    Row::new("publish", 3, PUBLISH, ("2.0.0", "Accepts a peer's hello message."), publish),
     Row::new("punsubscribe", -1, PUBSUB, ("2.0.0", "Unsubscribes from patterns."), punsubscribe),
-    Row::new(
+    Row::connection(
         "quit",
         -1,
         NO_AUTH.union(Flags::WHILE_SUBSCRIBED),
         ("1.0.0", "Disconnects the client."),
         quit,
     ),
-    Row::new(
+    Row::connection(
         "reset",
         1,
         NO_AUTH.union(Flags::WHILE_SUBSCRIBED),
         ("6.2.0", "Restores the connection's initial state."),
         reset,
     ),
-    Row::new("role", 1, FAST, ("2.8.12", "Returns the role and the monitored masters."), role),
+    Row::new("role", 1, FAST, ("2.8.12", "Returns the role and the monitored masters."), role)
+        .with_categories(&["admin", "dangerous"]),
     Row::new("sentinel", -2, ADMIN, ("2.8.4", "Manages monitored masters."), container)
         .with_subcommands(sentinel::SUBCOMMANDS),
     Row::new("shutdown", -1, AUDITED, ("1.0.0", "Stops the sentinel."), shutdown),
@@ -148,16 +153,30 @@ static CLUSTER: &[Row] = &[
 ];
 
 static COMMAND: &[Row] = &[
-    Row::new("count", 2, FAST, ("2.8.13", "Counts the commands."), |call| {
+    Row::connection("count", 2, SLOW, ("2.8.13", "Counts the commands."), |call| {
         command_count(&TABLE.registry, call.reply);
         Ok(())
     }),
-    Row::new("docs", -2, FAST, ("7.0.0", "Returns command documentation."), |call| {
+    Row::connection("docs", -2, SLOW, ("7.0.0", "Returns command documentation."), |call| {
         command_docs(&TABLE.registry, call.args.from(2), call.reply);
         Ok(())
     }),
-    Row::new("info", -2, FAST, ("2.8.13", "Describes commands."), command),
-    Row::new("list", -2, FAST, ("7.0.0", "Lists the command names."), |call| {
+    Row::connection("getkeys", -3, SLOW, ("2.8.13", "Extracts a command's keys."), |call| {
+        command_getkeys(&TABLE.registry, call.args.from(2), call.reply).map_err(|it| it.to_string())
+    }),
+    Row::connection(
+        "getkeysandflags",
+        -3,
+        SLOW,
+        ("7.0.0", "Extracts a command's keys and how it accesses them."),
+        |call| {
+            let result = command_getkeysandflags(&TABLE.registry, call.args.from(2), call.reply);
+            result.map_err(|it| it.to_string())
+        },
+    ),
+    Row::connection("help", 2, SLOW, ("5.0.0", "Lists the subcommands."), help),
+    Row::connection("info", -2, SLOW, ("2.8.13", "Describes commands."), command),
+    Row::connection("list", -2, SLOW, ("7.0.0", "Lists the command names."), |call| {
         command_list(&TABLE.registry, call.args.from(2), call.reply).map_err(|it| it.to_string())
     }),
 ];
@@ -174,16 +193,21 @@ pub(crate) fn execute(call: &mut Call<'_>) {
         call.reply.truncate(reply_start);
         call.reply.error(&error);
     }
+    call.server.stats.commands.fetch_add(1, Ordering::Relaxed);
+    if !call.args[0].eq_ignore_ascii_case(b"client") {
+        call.session.is_caching_set = false;
+    }
 }
 
 /// Looks up the command and checks that it may run. The order of the checks determines which error
 /// a client sees.
-fn admit(call: &Call<'_>) -> Result<CommandId, String> {
+fn admit(call: &mut Call<'_>) -> Result<CommandId, String> {
     let registry = &TABLE.registry;
     let found = registry.find(call.args);
     let CommandLookup::Command(id) = found else {
         return Err(registry.unknown_command_error(found, call.args).to_string());
     };
+    call.session.last_command = Some(id);
     let command = registry.command(id);
     if !command.arity.accepts(call.args.len()) {
         return Err(registry.arity_error(id).to_string());
@@ -207,6 +231,25 @@ fn container(_: &mut Call<'_>) -> HandlerResult {
     Err("ERR syntax error".into())
 }
 
+/// The `HELP` subcommand of any command.
+pub(super) fn help(call: &mut Call<'_>) -> HandlerResult {
+    let id = TABLE.registry.by_name(&call.args[0]).expect("the command was found by this name");
+    let command = TABLE.registry.command(id);
+    slotward_commands::help(&command.name.to_uppercase(), command.subcommands, call.reply);
+    Ok(())
+}
+
+/// Parses an integer argument.
+pub(super) fn integer(bytes: &[u8]) -> Result<i64, String> {
+    slotward_commands::parse_integer(bytes).ok_or_else(|| CmdError::NotAnInteger.to_string())
+}
+
+/// The wall-clock time.
+pub(super) fn unix_now() -> UnixMillis {
+    let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
+    UnixMillis(now.map_or(0, |now| now.as_millis() as i64))
+}
+
 /// Converts at most `len` bytes of client input to text, lossily.
 pub(crate) fn printable(bytes: &[u8], len: usize) -> String {
     String::from_utf8_lossy(&bytes[..bytes.len().min(len)]).into_owned()
@@ -218,12 +261,11 @@ pub(crate) fn text(bytes: &[u8]) -> Option<&str> {
 }
 
 fn cluster_view<'a>(view: &'a SentinelView, client: &'a Viewpoint) -> TopologyView<'a> {
-    let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
     TopologyView {
         topology: &view.topology,
         viewer: None,
         health: &view.health,
-        now: UnixMillis(now.map_or(0, |now| now.as_millis() as i64)),
+        now: unix_now(),
         client,
     }
 }
@@ -265,7 +307,7 @@ fn hello(call: &mut Call<'_>) -> HandlerResult {
         if option.eq_ignore_ascii_case(b"auth") {
             let user = args.next().ok_or_else(syntax)?;
             let password = args.next().ok_or_else(syntax)?;
-            users::log_in(call.server, call.session, user, password)?;
+            users::log_in(call, user, password)?;
         } else if option.eq_ignore_ascii_case(b"setname") {
             name = Some(clients::name(args.next().ok_or_else(syntax)?)?);
         } else {
@@ -422,9 +464,10 @@ fn command(call: &mut Call<'_>) -> HandlerResult {
 type Section = fn(&Call<'_>) -> String;
 
 fn info(call: &mut Call<'_>) -> HandlerResult {
-    let sections: [(&str, Section); 5] = [
+    let sections: [(&str, Section); 6] = [
         ("server", info_server),
         ("clients", info_clients),
+        ("stats", info_stats),
         ("cpu", info_cpu),
         ("encryption", info_encryption),
         ("sentinel", sentinel::info),
@@ -466,12 +509,26 @@ fn info_server(call: &Call<'_>) -> String {
 }
 
 fn info_clients(call: &Call<'_>) -> String {
-    let clients = call.server.client_count();
+    let clients: Vec<_> = call.server.clients().iter().map(|client| client.info()).collect();
+    let tracking = clients.iter().filter(|client| client.redirect.is_some()).count();
+    let subscribed = clients.iter().filter(|client| client.is_subscribed()).count();
     let fields = [
-        ("connected_clients", clients.to_string()),
+        ("connected_clients", clients.len().to_string()),
         ("maxclients", call.server.clients_max.to_string()),
+        ("tracking_clients", tracking.to_string()),
+        ("pubsub_clients", subscribed.to_string()),
     ];
     section("Clients", &fields)
+}
+
+fn info_stats(call: &Call<'_>) -> String {
+    let stats = &call.server.stats;
+    let counters = [
+        ("total_connections_received", &stats.connections),
+        ("total_commands_processed", &stats.commands),
+    ];
+    let fields = counters.map(|(name, count)| (name, count.load(Ordering::Relaxed).to_string()));
+    section("Stats", &fields)
 }
 
 fn info_encryption(_: &Call<'_>) -> String {

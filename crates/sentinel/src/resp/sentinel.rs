@@ -7,15 +7,15 @@
 
 use slotward_commands::Secrets;
 use slotward_failover::{FailoverMode, FailoverRequest, LinkState, NodeRole, NodeStatus};
-use slotward_redis_sentinel::{Fields, Quorum};
-use slotward_topology::{Node, Shard};
-use slotward_types::glob_match;
-use slotward_types::host_port;
+use slotward_redis_sentinel::{Address, Fields, Quorum};
+use slotward_topology::{Node, Shard, Viewpoint};
+use slotward_types::{Millis, glob_match};
 
-use super::commands::{Call, FollowUp, HandlerResult, section, text};
-use super::table::{ADMIN, AUDITED, Row, TABLE};
+use super::commands::{Call, FollowUp, HandlerResult, help, section, text};
+use super::table::{ADMIN, AUDITED, Row, SLOW};
 use super::watched;
 use crate::control::{SentinelView, now};
+use crate::events::Endpoint;
 use crate::raft::{Member, is_address, raft_id};
 use crate::status;
 
@@ -25,7 +25,7 @@ pub(super) static SUBCOMMANDS: &[Row] = &[
     Row::new("config", -4, AUDITED, ("6.2.0", "Shows or changes settings."), watched::config)
         .with_secrets(Secrets::After(&[("sentinel-pass", 1)])),
     Row::new("debug", -2, ADMIN, ("7.0.0", "Gets or sets internal timers."), watched::debug),
-    Row::new("failover", 3, AUDITED, ("2.8.4", "Starts a manual failover."), failover),
+    Row::new("failover", -3, AUDITED, ("2.8.4", "Starts a manual failover."), failover),
     Row::new("flushconfig", 2, ADMIN, ("2.8.4", "Saves the config file."), watched::save),
     Row::new(
         "get-master-addr-by-name",
@@ -34,14 +34,8 @@ pub(super) static SUBCOMMANDS: &[Row] = &[
         ("2.8.4", "Returns a master's current address."),
         get_master_addr_by_name,
     ),
-    Row::new("help", 2, ADMIN, ("6.2.0", "Lists the subcommands."), help),
-    Row::new(
-        "info-cache",
-        -3,
-        ADMIN,
-        ("3.2.0", "Returns the servers' cached INFO."),
-        watched::info_cache,
-    ),
+    Row::new("help", 2, SLOW, ("6.2.0", "Lists the subcommands."), help),
+    Row::new("info-cache", -3, ADMIN, ("3.2.0", "Returns the servers' cached INFO."), info_cache),
     Row::new(
         "is-master-down-by-addr",
         6,
@@ -152,14 +146,9 @@ fn history(call: &mut Call<'_>) -> HandlerResult {
 fn get_master_addr_by_name(call: &mut Call<'_>) -> HandlerResult {
     let shard = text(&call.args[2]).and_then(|name| call.view.topology.shard_named(name));
     let master = shard.and_then(|shard| call.view.topology.nodes.get(&shard.master.node));
-    let watched = || {
-        let name = text(&call.args[2])?;
-        let at = call.server.watched.with(|state| state.monitor.master_address(name))?;
-        let host = call.session.viewpoint.host.as_ref().map(|host| host.to_string());
-        Some((host.unwrap_or(at.host), at.port))
-    };
-    match master.map(|master| (master.host.clone(), master.port)).or_else(watched) {
-        Some((host, port)) => {
+    let master = master.map(|node| Address::new(&node.host, node.port));
+    match master.or_else(|| watched::master_address(call, text(&call.args[2])?)) {
+        Some(Address { host, port }) => {
             call.reply.array(2);
             call.reply.bulk(host.as_bytes());
             call.reply.bulk_integer(port.into());
@@ -170,26 +159,28 @@ fn get_master_addr_by_name(call: &mut Call<'_>) -> HandlerResult {
 }
 
 fn masters(call: &mut Call<'_>) -> HandlerResult {
-    let mut entries: Vec<Fields> =
-        call.view.topology.shards.values().map(|shard| master_fields(call.view, shard)).collect();
-    for name in watched::names(call) {
-        let master = call.server.watched.with(|state| state.monitor.master(now(), &name));
-        entries.extend(master.map(|master| watched::translate_hosts(call, master)));
-    }
+    let shards = call.view.topology.shards.values().map(MasterRef::Shard);
+    let masters = shards.chain(watched::names(call).into_iter().map(MasterRef::Group));
+    let entries: Vec<Fields> = masters.map(|master| describe_master(call, &master)).collect();
     write_entries(call, &entries);
     Ok(())
 }
 
 fn master(call: &mut Call<'_>) -> HandlerResult {
-    let fields = match lookup_master(call)? {
-        MasterRef::Shard(shard) => master_fields(call.view, shard),
-        MasterRef::Group(name) => {
-            let master = call.server.watched.with(|state| state.monitor.master(now(), &name));
-            watched::translate_hosts(call, master.unwrap_or_default())
-        }
-    };
+    let fields = describe_master(call, &lookup_master(call)?);
     write_entry(call, &fields);
     Ok(())
+}
+
+fn describe_master(call: &Call<'_>, master: &MasterRef<'_>) -> Fields {
+    let (name, fields) = match master {
+        MasterRef::Shard(shard) => (&shard.name, master_fields(call.view, shard)),
+        MasterRef::Group(name) => {
+            let master = call.server.watched.with(|state| state.monitor.master(now(), name));
+            (name, watched::translate_hosts(call, master.unwrap_or_default()))
+        }
+    };
+    [fields, watched::script_fields(call, name)].concat()
 }
 
 fn replicas(call: &mut Call<'_>) -> HandlerResult {
@@ -223,7 +214,9 @@ fn replicas(call: &mut Call<'_>) -> HandlerResult {
 fn sentinels(call: &mut Call<'_>) -> HandlerResult {
     if let MasterRef::Group(name) = lookup_master(call)? {
         let others = call.server.watched.with(|state| state.monitor.sentinels(now(), &name));
-        write_entries(call, &others.unwrap_or_default());
+        let others = others.into_iter().flatten();
+        let others: Vec<Fields> = others.map(|it| watched::translate_hosts(call, it)).collect();
+        write_entries(call, &others);
         return Ok(());
     }
     let view = call.view;
@@ -232,7 +225,7 @@ fn sentinels(call: &mut Call<'_>) -> HandlerResult {
         .members
         .iter()
         .filter(|(_, member)| member.id != call.server.me.id)
-        .map(|(id, member)| sentinel_fields(view, *id, member))
+        .map(|(id, member)| sentinel_fields(view, &call.session.viewpoint, *id, member))
         .collect();
     write_entries(call, &entries);
     Ok(())
@@ -273,10 +266,18 @@ fn ckquorum(call: &mut Call<'_>) -> HandlerResult {
 pub(super) const NO_MAJORITY: &str = "NOQUORUM this sentinel cannot commit with a majority, so no \
     failover is possible: start the other sentinels, or run slotward cluster recover";
 
+/// `SENTINEL FAILOVER name [COORDINATED]`. A managed master hands over whenever it can; the option
+/// only rules out a failover without it.
 fn failover(call: &mut Call<'_>) -> HandlerResult {
+    let is_coordinated = match call.args.len() {
+        3 => false,
+        4 if call.args[3].eq_ignore_ascii_case(b"coordinated") => true,
+        4 => return Err("ERR Unknown failover option specified".into()),
+        _ => return Err("ERR wrong number of arguments for 'sentinel|failover' command".into()),
+    };
     let shard = match lookup_master(call)? {
         MasterRef::Shard(shard) => shard,
-        MasterRef::Group(name) => return watched::failover(call, &name),
+        MasterRef::Group(name) => return watched::failover(call, &name, is_coordinated),
     };
     let view = call.view;
     if usable(view) < majority(view) {
@@ -301,6 +302,9 @@ fn failover(call: &mut Call<'_>) -> HandlerResult {
     if !in_sync {
         return Err("NOGOODSLAVE No suitable replica to promote".into());
     }
+    if is_coordinated && !master_is_up {
+        return Err(watched::NO_GOOD_MASTER.into());
+    }
     let mode = if master_is_up { FailoverMode::HandOver } else { FailoverMode::Force };
     call.follow_up =
         FollowUp::FailOver(FailoverRequest { shard: shard.id, epoch: shard.epoch, to: None, mode });
@@ -308,9 +312,14 @@ fn failover(call: &mut Call<'_>) -> HandlerResult {
 }
 
 fn reset(call: &mut Call<'_>) -> HandlerResult {
-    let names = call.view.topology.shards.values().map(|shard| shard.name.as_bytes());
-    let matched = names.filter(|name| glob_match(&call.args[2], name)).count();
     let pattern = &call.args[2];
+    let mut matched = 0;
+    for shard in call.view.topology.shards.values() {
+        if glob_match(pattern, shard.name.as_bytes()) {
+            call.server.control.events.publish_about_master("+reset-master", &shard.name, "");
+            matched += 1;
+        }
+    }
     let reset = call.server.watched.with(|state| state.monitor.reset(now(), pattern));
     call.reply.integer((matched + reset) as i64);
     // Operators know that name from Redis, and a cluster's shards have others.
@@ -360,11 +369,53 @@ fn voter(call: &mut Call<'_>) -> HandlerResult {
     Ok(())
 }
 
-fn help(call: &mut Call<'_>) -> HandlerResult {
-    let container = TABLE.registry.by_name(b"sentinel").expect("SENTINEL is registered");
-    let subcommands = TABLE.registry.command(container).subcommands;
-    slotward_commands::help("SENTINEL", subcommands, call.reply);
+/// `SENTINEL INFO-CACHE name…`.
+fn info_cache(call: &mut Call<'_>) -> HandlerResult {
+    let view = call.view;
+    let servers_of = |name| match view.topology.shard_named(name) {
+        Some(shard) => {
+            let nodes = std::iter::once(shard.master.node).chain(shard.replicas());
+            let nodes = nodes.filter_map(|id| view.topology.nodes.get(&id));
+            Some(nodes.map(|node| heartbeat_info(view, shard, node)).collect())
+        }
+        None => watched::info_cache(call, name),
+    };
+    let names = call.args.from(2).iter().filter_map(text);
+    let groups: Vec<_> = names.filter_map(|name| Some((name, servers_of(name)?))).collect();
+    call.reply.array(2 * groups.len());
+    for (name, servers) in groups {
+        call.reply.bulk(name.as_bytes());
+        call.reply.array(servers.len());
+        for (age, info) in servers {
+            call.reply.array(2);
+            call.reply.integer(age.0 as i64);
+            call.reply.bulk_or_null(Some(info.as_bytes()).filter(|info| !info.is_empty()));
+        }
+    }
     Ok(())
+}
+
+/// Returns the age of a node's last heartbeat, and its content as `INFO` fields. Managed nodes are
+/// not asked for `INFO`.
+fn heartbeat_info(view: &SentinelView, shard: &Shard, node: &Node) -> (Millis, String) {
+    let Some(status) = view.nodes.get(&node.id) else { return (Millis(0), String::new()) };
+    let Some(beat) = &status.heartbeat else { return (Millis(0), String::new()) };
+    let kind = if node.id == shard.master.node { "master" } else { "slave" };
+    let offset = beat.history.offset.to_string();
+    let mut fields = vec![("role", reported_role(kind, Some(status)).to_owned())];
+    if let Some(master) = view.topology.nodes.get(&shard.master.node).filter(|_| kind == "slave") {
+        fields.extend([
+            ("master_host", master.host.clone()),
+            ("master_port", master.port.to_string()),
+            ("master_link_status", if beat.link == LinkState::Up { "up" } else { "down" }.into()),
+            ("slave_repl_offset", offset.clone()),
+            ("slave_priority", node.priority.to_string()),
+        ]);
+    }
+    fields.extend([("master_replid", beat.repl_id.to_string()), ("master_repl_offset", offset)]);
+    let server = [("run_id", node.id.to_string()), ("tcp_port", node.port.to_string())];
+    let sections = [section("Server", &server), section("Replication", &fields)];
+    (status.since_heartbeat, sections.join("\r\n"))
 }
 
 /// The `# Sentinel` section of `INFO`.
@@ -375,7 +426,8 @@ pub(crate) fn info(call: &Call<'_>) -> String {
     let lines: Vec<(String, String)> =
         lines.map(|(index, line)| (format!("master{index}"), line)).collect();
     let tilt_duration = watched::tilt_duration(call);
-    let jobs = call.server.watched.jobs();
+    let tilt_count = call.server.watched.with(|state| state.monitor.tilt_count());
+    let jobs = call.server.control.events.scripts.jobs();
     let running = jobs.iter().filter(|job| job.pid.is_some()).count();
     let crashes = call.server.watched.with(|state| *state.monitor.crashes());
     let crashes = u8::from(crashes.after_election) + 2 * u8::from(crashes.after_promotion);
@@ -385,6 +437,7 @@ pub(crate) fn info(call: &Call<'_>) -> String {
         ("sentinel_masters", lines.len().to_string()),
         ("sentinel_tilt", u8::from(tilt_duration.is_some()).to_string()),
         ("sentinel_tilt_since_seconds", seconds),
+        ("sentinel_total_tilt", tilt_count.to_string()),
         ("sentinel_running_scripts", running.to_string()),
         ("sentinel_scripts_queue_length", jobs.len().to_string()),
         ("sentinel_simulate_failure_flags", crashes.to_string()),
@@ -540,15 +593,15 @@ fn flags(kind: &str, status: Option<&NodeStatus>) -> String {
     set.join(",")
 }
 
-fn sentinel_fields(view: &SentinelView, id: u64, member: &Member) -> Fields {
+fn sentinel_fields(view: &SentinelView, client: &Viewpoint, id: u64, member: &Member) -> Fields {
     let (idle_time, down) = view.liveness.get(&id).copied().unwrap_or_default();
-    let (host, port) = host_port::split(&member.resp).unwrap_or((&member.resp, "0"));
+    let address = Endpoint::sentinel(member, view.tls_ports.get(&id).copied()).address(client);
     let idle_time = idle_time.as_millis().to_string();
     let leader = view.group.leader.and_then(|leader| view.group.members.get(&leader));
     let mut fields = vec![
         ("name", member.id.clone()),
-        ("ip", host.to_owned()),
-        ("port", port.to_owned()),
+        ("ip", address.host),
+        ("port", address.port.to_string()),
         ("runid", member.id.clone()),
         ("flags", if down { "s_down,sentinel,disconnected" } else { "sentinel" }.into()),
         ("link-pending-commands", "0".into()),

@@ -4,10 +4,11 @@ use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::{Duration, Instant};
 
-use slotward_acl::Users;
+use slotward_acl::{Defaults, Log, Users};
+use slotward_commands::{CommandLookup, Flags};
 use slotward_resp::{Args, CommandDecoder, Decoded, Limits, Reply, Span};
 use slotward_system::SpareDescriptor;
 use slotward_tls::{Handshakes, Tls, Wire};
@@ -22,13 +23,15 @@ use tokio::sync::watch;
 use super::audit::Audit;
 use super::clients::Client;
 use super::commands::{self, Call, FollowUp, HandlerResult};
+use super::pause::Pause;
 use super::sentinel::NO_MAJORITY;
-use super::session::Session;
+use super::session::{ReplyMode, Session};
 use super::table::TABLE;
-use super::{translate, users, watched};
+use super::{translate, user_files, users, watched};
 use crate::config::SentinelConfig;
-use crate::control::{Control, PublishedEvent};
+use crate::control::Control;
 use crate::encryption;
+use crate::events::{Event, for_client};
 use crate::process::SentinelError;
 use crate::raft::Member;
 use crate::report::RateLimitedLog;
@@ -64,6 +67,12 @@ pub(crate) struct Server {
     pub(crate) watched: MonitoredGroups,
     /// The ACL users.
     users: Mutex<Arc<Users>>,
+    /// The permissions of a new user.
+    pub(super) user_defaults: Defaults,
+    acl_log: Mutex<Log>,
+    /// The setting `acllog-max-len`.
+    pub(super) acl_log_len_max: usize,
+    pub(super) pause: Pause,
     /// The setting `protected-mode`.
     is_protected: bool,
     /// The audit log.
@@ -87,10 +96,16 @@ pub(crate) struct Server {
     /// The connections that sent `SHUTDOWN`. They stay open until exit, so that a script can then
     /// start another process on the same ports.
     shutdown_clients: Mutex<Vec<(ReadHalf<Wire>, WriteHalf<Wire>)>>,
-    /// Total number of connections accepted.
-    total_connections: AtomicU64,
+    pub(super) stats: Stats,
     /// The connected clients.
     clients: Mutex<BTreeMap<u64, Arc<Client>>>,
+}
+
+/// The totals since startup.
+#[derive(Debug, Default)]
+pub(super) struct Stats {
+    pub(super) connections: AtomicU64,
+    pub(super) commands: AtomicU64,
 }
 
 impl Server {
@@ -102,7 +117,7 @@ impl Server {
         watched: MonitoredGroups,
     ) -> Result<Server, SentinelError> {
         let settings = config.settings.settings();
-        let mut users = users::from_config(&config.settings).map_err(SentinelError::Users)?;
+        let mut users = user_files::from_config(&config.settings).map_err(SentinelError::Users)?;
         watched.with(|state| state.passwords.restore(&TABLE.registry, &mut users));
         let idle_timeout = Duration::from_secs(settings.timeout);
         Ok(Server {
@@ -117,6 +132,10 @@ impl Server {
             announce_to: config.announce_to.clone(),
             watched,
             users: Mutex::new(Arc::new(users)),
+            user_defaults: user_files::defaults(settings),
+            acl_log: Mutex::default(),
+            acl_log_len_max: usize::try_from(settings.acllog_max_len).unwrap_or(usize::MAX),
+            pause: Pause::default(),
             is_protected: settings.protected_mode,
             audit: Audit::default(),
             set_log_level: config.set_log_level,
@@ -129,7 +148,7 @@ impl Server {
             started_at: Instant::now(),
             stop: watch::Sender::new(false),
             shutdown_clients: Mutex::default(),
-            total_connections: AtomicU64::new(0),
+            stats: Stats::default(),
             clients: Mutex::default(),
         })
     }
@@ -149,6 +168,25 @@ impl Server {
         edit(&mut changed)?;
         *users = Arc::new(changed);
         Ok(())
+    }
+
+    /// The recent denials.
+    pub(super) fn acl_log(&self) -> MutexGuard<'_, Log> {
+        self.acl_log.lock().expect("the lock is not poisoned")
+    }
+
+    /// Whether a connection has this ID.
+    pub(super) fn has_client(&self, id: u64) -> bool {
+        self.clients.lock().expect("the lock is not poisoned").contains_key(&id)
+    }
+
+    /// The current line in `CLIENT LIST` of the connection that is running a command.
+    pub(super) fn describe_client(&self, session: &Session) -> String {
+        let client =
+            self.clients.lock().expect("the lock is not poisoned").get(&session.id).cloned();
+        let client = client.unwrap_or_else(|| Client::new(session));
+        client.update(session);
+        client.describe()
     }
 
     /// The connections, oldest first.
@@ -211,7 +249,7 @@ pub(crate) async fn serve(server: Arc<Server>, tls: Option<Arc<Tls>>, listener: 
         let accepted = tokio::select! {
             _ = grace_timer.tick() => {
                 server.limit_unauthenticated(last_id);
-                last_id = server.total_connections.load(Ordering::Relaxed);
+                last_id = server.stats.connections.load(Ordering::Relaxed);
                 continue;
             }
             accepted = listener.accept() => accepted,
@@ -250,7 +288,7 @@ struct Connection {
     server: Arc<Server>,
     session: Session,
     client: Arc<Client>,
-    events: Option<Receiver<Arc<PublishedEvent>>>,
+    events: Option<Receiver<Arc<Event>>>,
     output: WriteHalf<Wire>,
     input: ReadHalf<Wire>,
     buffer: Vec<u8>,
@@ -271,10 +309,12 @@ impl Connection {
     async fn run(server: Arc<Server>, wire: Wire, peer: SocketAddr) -> io::Result<()> {
         let over_tls = matches!(wire, Wire::Secured(_));
         let is_trusted = wire.has_peer_certificate() || peer.ip().to_canonical().is_loopback();
+        let local_address = wire.socket().local_addr()?.to_string();
         let (input, output) = tokio::io::split(wire);
         let session = Session {
-            id: server.total_connections.fetch_add(1, Ordering::Relaxed) + 1,
+            id: server.stats.connections.fetch_add(1, Ordering::Relaxed) + 1,
             address: peer.to_string(),
+            local_address,
             viewpoint: Viewpoint {
                 host: server.announce_to.host_for(peer.ip()).cloned(),
                 over_tls,
@@ -387,10 +427,35 @@ impl Connection {
         Ok(next)
     }
 
+    /// Runs a command, subject to `CLIENT PAUSE` and `CLIENT REPLY`.
     async fn command(&mut self, args: Args<'_>, reply: &mut Reply) -> io::Result<Next> {
         if args.is_empty() {
             return Ok(Next::Continue);
         }
+        let flags = match TABLE.registry.find(args) {
+            CommandLookup::Command(id) => TABLE.registry.flags(id),
+            _ => Flags::NONE,
+        };
+        if self.server.pause.applies_to(flags) {
+            self.write(reply.as_bytes()).await?;
+            reply.buffer_mut().clear();
+            tokio::select! {
+                () = self.server.pause.wait(flags) => {}
+                () = self.client.kill_signal.notified() => return Ok(Next::Close),
+            }
+        }
+        self.session.reply_mode = self.session.reply_mode.next();
+        let reply_start = reply.len();
+        let next = self.run_command(args, reply).await?;
+        // Confirmations of subscriptions are pushed like events.
+        let is_push = flags.contains(Flags::PUBSUB.union(Flags::WHILE_SUBSCRIBED));
+        if self.session.reply_mode != ReplyMode::On && !is_push {
+            reply.truncate(reply_start);
+        }
+        Ok(next)
+    }
+
+    async fn run_command(&mut self, args: Args<'_>, reply: &mut Reply) -> io::Result<Next> {
         let Some(view) = self.server.control.view().await else { return Ok(Next::Close) };
         let view = translate::view(view, &self.session.viewpoint);
         let mut call = Call {
@@ -405,7 +470,8 @@ impl Connection {
         commands::execute(&mut call);
         let then = call.follow_up;
         if self.session.is_subscribed() != self.events.is_some() {
-            self.events = self.session.is_subscribed().then(|| self.server.control.subscribe());
+            self.events =
+                self.session.is_subscribed().then(|| self.server.control.events.subscribe());
         }
         match then {
             FollowUp::Nothing => {}
@@ -442,15 +508,15 @@ impl Connection {
         Ok(Next::Continue)
     }
 
-    async fn deliver(&mut self, event: &PublishedEvent) -> io::Result<Next> {
-        let translated = match &self.session.viewpoint.host {
-            Some(host) => {
-                let Some(view) = self.server.control.view().await else { return Ok(Next::Close) };
-                Some(translate::event(&view, host, &event.message))
-            }
-            None => None,
+    async fn deliver(&mut self, event: &Event) -> io::Result<Next> {
+        if !users::may_stay_subscribed(&self.server, &self.session) {
+            return Ok(Next::Close);
+        }
+        let Some(notice) = for_client(event, &self.session.viewpoint) else {
+            return Ok(Next::Continue);
         };
-        let message = translated.as_ref().unwrap_or(&event.message).as_bytes();
+        let message = notice.to_string();
+        let message = message.as_bytes();
         let mut reply = Reply::new(Vec::new(), self.session.protocol);
         let channel = event.channel.as_bytes();
         if self.session.channels.contains(channel) {
@@ -480,9 +546,7 @@ async fn sleep_or_pending(limit: Option<Duration>) {
 }
 
 /// Waits for the next event. Never resolves without a subscription.
-async fn next_event(
-    events: &mut Option<Receiver<Arc<PublishedEvent>>>,
-) -> Result<Arc<PublishedEvent>, RecvError> {
+async fn next_event(events: &mut Option<Receiver<Arc<Event>>>) -> Result<Arc<Event>, RecvError> {
     match events {
         Some(events) => events.recv().await,
         None => std::future::pending().await,

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use slotward_commands::{CommandId, TrackingOptions};
 use slotward_resp::Protocol;
 use slotward_topology::Viewpoint;
 
@@ -12,6 +13,8 @@ pub(crate) struct Session {
     pub(crate) id: u64,
     /// The client's address.
     pub(crate) address: String,
+    /// The address that the client has connected to.
+    pub(crate) local_address: String,
     /// Determines which addresses are reported to the client.
     pub(crate) viewpoint: Viewpoint,
     /// `CLIENT SETNAME`.
@@ -28,6 +31,16 @@ pub(crate) struct Session {
     pub(crate) is_reserved: bool,
     /// Whether protected mode applies: the client is on another host, and has no certificate.
     pub(crate) is_untrusted: bool,
+    /// The current or last command.
+    pub(crate) last_command: Option<CommandId>,
+    /// `CLIENT REPLY`.
+    pub(crate) reply_mode: ReplyMode,
+    /// `CLIENT NO-EVICT`.
+    pub(crate) is_no_evict: bool,
+    /// `CLIENT TRACKING`.
+    pub(crate) tracking: Option<TrackingOptions>,
+    /// Whether `CLIENT CACHING` applies to the next command.
+    pub(crate) is_caching_set: bool,
     /// `SUBSCRIBE`.
     pub(crate) channels: BTreeSet<Vec<u8>>,
     /// `PSUBSCRIBE`.
@@ -47,19 +60,40 @@ impl Session {
 
     /// Restores the initial state.
     pub(crate) fn reset(&mut self, user: Option<Box<[u8]>>) {
-        let id = self.id;
-        let address = std::mem::take(&mut self.address);
-        let viewpoint = std::mem::take(&mut self.viewpoint);
-        let is_reserved = self.is_reserved;
-        let is_untrusted = self.is_untrusted;
+        let Session { id, address, local_address, viewpoint, is_reserved, is_untrusted, .. } =
+            std::mem::take(self);
         *self = Session {
             id,
             address,
+            local_address,
             viewpoint,
             user,
             is_reserved,
             is_untrusted,
             ..Session::default()
         };
+    }
+}
+
+/// The state of `CLIENT REPLY`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(crate) enum ReplyMode {
+    #[default]
+    On,
+    Off,
+    /// The current command is `CLIENT REPLY SKIP`.
+    SkipNext,
+    /// The current command follows it.
+    Skip,
+}
+
+impl ReplyMode {
+    /// The mode in which the next command starts.
+    pub(super) fn next(self) -> ReplyMode {
+        match self {
+            ReplyMode::SkipNext => ReplyMode::Skip,
+            ReplyMode::Skip => ReplyMode::On,
+            mode => mode,
+        }
     }
 }

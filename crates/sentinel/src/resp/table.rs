@@ -26,7 +26,9 @@ const ANYTIME: Flags = Flags::ANYTIME.union(Flags::NOSCRIPT);
 pub(super) const ADMIN: Flags = ANYTIME.union(Flags::ADMIN);
 /// An audited admin command.
 pub(super) const AUDITED: Flags = ADMIN.union(Flags::AUDITED);
-/// A non-admin command.
+/// A non-admin command outside the ACL category `fast`.
+pub(super) const SLOW: Flags = ANYTIME;
+/// A non-admin command in that category.
 pub(super) const FAST: Flags = ANYTIME.union(Flags::FAST);
 /// Allowed before authentication.
 pub(super) const NO_AUTH: Flags = FAST.union(Flags::NO_AUTH);
@@ -50,6 +52,23 @@ impl Row {
         let command =
             Command { run: run_by, name, arity, flags, group, since, summary, ..Command::BLANK };
         Row { command, run, subcommands: &[] }
+    }
+
+    /// Creates a row in the ACL category `connection`.
+    pub(super) const fn connection(
+        name: &'static str,
+        arity: i16,
+        flags: Flags,
+        about: (&'static str, &'static str),
+        run: Handler,
+    ) -> Row {
+        let row = Row::new(name, arity, flags, about, run);
+        Row { command: Command { group: Group::Connection, ..row.command }, ..row }
+    }
+
+    /// Adds ACL categories that do not follow from the flags.
+    pub(super) const fn with_categories(self, categories: &'static [&'static str]) -> Row {
+        Row { command: Command { categories, ..self.command }, ..self }
     }
 
     /// Declares the channels that the command accesses.

@@ -8,6 +8,7 @@ use expect_test::{Expect, expect};
 use slotward_failover::{
     ClusterEvent, EventKind, Heartbeat, LinkState, NodeRole, NodeStatus, ReplPosition,
 };
+use slotward_redis_sentinel::Subject;
 use slotward_resp::{OwnedArgs, Protocol, Reply};
 use slotward_topology::{
     ClientEndpoints, DivergencePoint, Health, InSyncSet, Member as Run, Node, NodeKind, Phase,
@@ -20,6 +21,7 @@ use super::server::Server;
 use super::session::Session;
 use crate::config::SentinelConfig;
 use crate::control::{Control, SentinelView};
+use crate::events::{Endpoint, Event, for_client};
 use crate::raft::{Member, Status};
 use crate::report::Failure;
 use crate::testing::TempDir;
@@ -119,6 +121,7 @@ fn view() -> SentinelView {
     SentinelView {
         fencing: Default::default(),
         zones: BTreeMap::new(),
+        tls_ports: BTreeMap::new(),
         nodes_ahead: BTreeMap::new(),
         topology: Arc::new(topology),
         nodes: BTreeMap::from([
@@ -168,7 +171,7 @@ fn server(requirepass: Option<&str>) -> Server {
         id: me.id.parse().unwrap(),
         port: 26_371,
         tls: None,
-        control: control.clone(),
+        events: control.events.clone(),
         failure: Failure::new(),
         handle: runtime.handle().clone(),
     });
@@ -271,11 +274,12 @@ fn master_reply_when_down() {
         *46 name mymaster ip 10.0.0.1 port 6379 runid 0101010101010101010101010101010101010101 flags s_down,o_down,master,disconnected,failover_in_progress link-pending-commands 0 link-refcount 1 failover-state select_slave last-ping-sent 3200 last-ok-ping-reply 3200 last-ping-reply 3200 s-down-time 2000 o-down-time 2000 down-after-milliseconds 1200 info-refresh 3200 role-reported master role-reported-time 3200 config-epoch 3 num-slaves 1 num-other-sentinels 2 quorum 2 failover-timeout 180000 parallel-syncs 1
     "#]].assert_eq(&client.fields("SENTINEL master mymaster"));
     expect![[r#"
-        $256
+        $279
         # Sentinel
         sentinel_masters:1
         sentinel_tilt:0
         sentinel_tilt_since_seconds:-1
+        sentinel_total_tilt:0
         sentinel_running_scripts:0
         sentinel_scripts_queue_length:0
         sentinel_simulate_failure_flags:0
@@ -695,19 +699,26 @@ fn replies_use_the_clients_host_override() {
 }
 
 #[test]
-fn events_use_the_clients_host_override() {
-    let view = view();
-    let node = view.topology.nodes.values().next().unwrap();
-    let (host, port) = (node.host.clone(), node.port);
-    let shown = |text: &str| super::translate::event(&view, "outside", text);
-    assert_eq!(
-        shown(&format!("mymaster {host} {port} {host} 6380")),
-        format!("mymaster outside {port} outside 6380")
-    );
-    assert_eq!(
-        shown(&format!("slave {host}:6380 {host} 6380 @ mymaster {host} {port}")),
-        format!("slave outside:6380 outside 6380 @ mymaster outside {port}")
-    );
-    assert_eq!(shown("sentinel aa 10.0.0.9 26371 @ x"), "sentinel aa outside 26371 @ x");
-    assert_eq!(shown(&format!("{host} 1 10.0.0.77 6379")), format!("{host} 1 10.0.0.77 6379"));
+fn events_have_the_addresses_of_each_client() {
+    let from = Node { tls_port: 7379, ..node(1, 6379) };
+    let to = Node { tls_port: 7379, ..node(1, 6380) };
+    let [from, to] = [from, to].map(|node| Endpoint::node(&node));
+    let member = Member { resp: "[::1]:26379".into(), ..Member::default() };
+    let sentinel = Endpoint::sentinel(&member, Some(27_000));
+    let joined = Subject::Sentinel { id: "aa".into(), sentinel, master: from.clone() };
+    let joined = Event::new("+sentinel", "m", joined);
+    let switch = Event::new("+switch-master", "m", Subject::Switch { from, to });
+    let plain = Viewpoint::default();
+    let tls = Viewpoint { over_tls: true, ..Viewpoint::default() };
+    let outside = Viewpoint { host: Some("outside".into()), ..Viewpoint::default() };
+    for (event, client, want) in [
+        (&switch, &plain, Some("m 10.0.0.1 6379 10.0.0.1 6380")),
+        (&switch, &outside, Some("m outside 6379 outside 6380")),
+        (&switch, &tls, None),
+        (&joined, &plain, Some("sentinel aa ::1 26379 @ m 10.0.0.1 6379")),
+        (&joined, &tls, Some("sentinel aa ::1 27000 @ m 10.0.0.1 7379")),
+        (&joined, &outside, Some("sentinel aa outside 26379 @ m outside 6379")),
+    ] {
+        assert_eq!(for_client(event, client).map(|notice| notice.to_string()).as_deref(), want);
+    }
 }

@@ -1,7 +1,8 @@
 //! `SENTINEL` subcommands for groups monitored with the Redis Sentinel protocol, and for peer
 //! sentinels.
 
-use slotward_acl::{DEFAULT_USER, Defaults};
+use std::sync::Arc;
+
 use slotward_config::{SentinelLines, bytes_of, text_of};
 use slotward_failover::Entry;
 use slotward_redis_sentinel::{Address, FailoverRefused, Fields, MasterDownReply};
@@ -10,10 +11,11 @@ use slotward_types::{Epoch, Millis, NodeId, glob_match_nocase};
 
 use super::commands::{Call, FollowUp, HandlerResult, printable, text};
 use super::server::Server;
-use super::table::TABLE;
+use super::user_files::write_config;
 use crate::config::{is_executable, timing};
 use crate::control::{SentinelView, now};
 use crate::encryption;
+use crate::events::Endpoint;
 use crate::watched::State;
 
 /// Returns the names of the groups that Raft does not manage.
@@ -32,25 +34,58 @@ pub(super) fn group_name(call: &Call<'_>) -> Result<String, String> {
         .ok_or_else(|| "ERR No such master with that name".to_owned())
 }
 
-/// Applies the client's host override to a server's fields.
+/// Returns the address of a watched group's master for this client.
+pub(super) fn master_address(call: &Call<'_>, name: &str) -> Option<Address> {
+    let address = call.server.watched.with(|state| state.monitor.master_address(name))?;
+    Some(Endpoint::Watched(address).address(&call.session.viewpoint))
+}
+
+/// Gives a watched server's or sentinel's fields the addresses for this client.
 pub(super) fn translate_hosts(call: &Call<'_>, mut fields: Fields) -> Fields {
-    if let Some(host) = &call.session.viewpoint.host {
+    let value =
+        |fields: &Fields, name: &str| Some(fields.iter().find(|it| it.0 == name)?.1.clone());
+    for (host_field, port_field) in [("ip", "port"), ("master-host", "master-port")] {
+        let port = value(&fields, port_field).and_then(|port| port.parse::<u16>().ok());
+        let (Some(host), Some(port @ 1..)) = (value(&fields, host_field), port) else { continue };
+        let known = Address::new(host, port);
+        let shown = Endpoint::Watched(known.clone()).address(&call.session.viewpoint);
         for (name, value) in &mut fields {
-            if *name == "ip" || *name == "master-host" {
-                *value = host.to_string();
+            if *name == host_field {
+                value.clone_from(&shown.host);
+            } else if *name == "name" && *value == known.to_string() {
+                *value = shown.to_string();
             }
         }
     }
     fields
 }
 
+/// Returns the fields of `SENTINEL MASTER` that name a group's scripts.
+pub(super) fn script_fields(call: &Call<'_>, name: &str) -> Fields {
+    let settings = call.server.watched.with(|state| Arc::clone(state.config.settings()));
+    let Some(monitor) = settings.sentinel.monitor(name) else { return Fields::new() };
+    let scripts = [
+        ("notification-script", monitor.notification_script.clone()),
+        ("client-reconfig-script", monitor.reconfig_script.clone()),
+    ];
+    scripts.into_iter().filter(|(_, path)| !path.is_empty()).collect()
+}
+
+/// The reply to a coordinated failover whose master cannot take part.
+pub(super) const NO_GOOD_MASTER: &str =
+    "NOGOODPRIMARY Primary is unreachable or does not support FAILOVER command";
+
 /// `SENTINEL FAILOVER` for a watched group.
-pub(super) fn failover(call: &mut Call<'_>, name: &str) -> HandlerResult {
-    let result = call.server.watched.with(|state| state.monitor.fail_over(now(), name));
+pub(super) fn failover(call: &mut Call<'_>, name: &str, is_coordinated: bool) -> HandlerResult {
+    let result = call.server.watched.with(|state| match is_coordinated {
+        true => state.monitor.fail_over_coordinated(now(), name),
+        false => state.monitor.fail_over(now(), name),
+    });
     result.map_err(|error| match error {
-        FailoverRefused::Unknown => "ERR No such master with that name".to_owned(),
-        FailoverRefused::InProgress => "INPROG Failover already in progress".to_owned(),
-        FailoverRefused::NoReplica => "NOGOODSLAVE No suitable replica to promote".to_owned(),
+        FailoverRefused::Unknown => "ERR No such master with that name",
+        FailoverRefused::InProgress => "INPROG Failover already in progress",
+        FailoverRefused::NoReplica => "NOGOODSLAVE No suitable replica to promote",
+        FailoverRefused::NoMaster => NO_GOOD_MASTER,
     })?;
     call.reply.ok();
     Ok(())
@@ -191,44 +226,13 @@ pub(super) fn save(call: &mut Call<'_>) -> HandlerResult {
     Ok(())
 }
 
-fn write_config(server: &Server) -> Result<(), String> {
-    let users = server.users();
-    let changed = server.watched.with(|state| {
-        let included: Vec<_> = state.included_users().bytes().collect();
-        let included_rules = included.iter().filter_map(|line| line.split_first());
-        let included_rules =
-            included_rules.map(|(name, rules)| (name.as_slice(), rules.iter().map(Vec::as_slice)));
-        let (local_users, changed) =
-            users.without_included(&TABLE.registry, Defaults::default(), included_rules);
-        let lines = local_users.iter().map(|(name, user)| user.to_acl_line(name)).map(|line| {
-            let line = text_of(&line);
-            line.split(' ').skip(1).map(str::to_owned).collect()
-        });
-        let only_default = local_users.iter().len() == 1 && local_users.get(DEFAULT_USER).is_some();
-        if !only_default {
-            state.config.set_users(lines.collect());
-        }
-        state.passwords.update(&users);
-        state.save().map(|()| changed)
-    });
-    let changed = changed.map_err(|error| error.to_string())?;
-    if !changed.is_empty() {
-        return Err(format!(
-            "ERR Failed to save config file: saved except for the users '{}', which an included \
-             file defines. Change them there",
-            changed.join("', '")
-        ));
-    }
-    Ok(())
-}
-
 /// `SENTINEL SET name option value [option value …]`, with the option names of `sentinel.conf`.
 pub(super) fn set(call: &mut Call<'_>) -> HandlerResult {
     let name = text(&call.args[2]).unwrap_or_default();
     let words: Vec<String> = call.args.from(3).iter().map(text_of).collect();
     let mut words = words.iter().map(String::as_str);
     let mut changes = Vec::new();
-    let (address, timing) = call.server.watched.with(|state| -> Result<_, String> {
+    let timing = call.server.watched.with(|state| -> Result<_, String> {
         let mut lines = state.config.settings().sentinel.clone();
         if lines.monitor(name).is_none() {
             return Err("ERR No such master with that name".to_owned());
@@ -261,12 +265,10 @@ pub(super) fn set(call: &mut Call<'_>) -> HandlerResult {
         let down_after = monitors.iter().filter_map(|monitor| monitor.down_after_ms).max();
         let changes_timing = changes.iter().any(|change| change.starts_with("down-after"));
         let timing = changes_timing.then(|| timing(state.config.settings(), down_after));
-        Ok((state.monitor.master_address(name), timing))
+        Ok(timing)
     })?;
-    let address =
-        address.map_or_else(String::new, |address| format!("{} {}", address.host, address.port));
     for change in changes {
-        call.server.control.publish("+set", format!("master {name} {address} {change}"));
+        call.server.control.events.publish_about_master("+set", name, &change);
     }
     let topology = &call.view.topology;
     let is_adoptable = call.server.watched.is_adoptable(name);
@@ -433,27 +435,12 @@ fn config_set(call: &mut Call<'_>) -> HandlerResult {
     save(call)
 }
 
-/// `SENTINEL INFO-CACHE name…`.
-pub(super) fn info_cache(call: &mut Call<'_>) -> HandlerResult {
-    let names: Vec<String> = call.args.from(2).iter().filter_map(text).map(str::to_owned).collect();
-    let reply = &mut *call.reply;
+/// Returns the age and text of the last `INFO` of each of a watched group's servers.
+pub(super) fn info_cache(call: &Call<'_>, name: &str) -> Option<Vec<(Millis, String)>> {
     call.server.watched.with(|state| {
-        let known: Vec<_> = names
-            .iter()
-            .filter_map(|name| Some((name, state.monitor.info_cache(now(), name)?)))
-            .collect();
-        reply.map(known.len());
-        for (name, servers) in known {
-            reply.bulk(name.as_bytes());
-            reply.array(servers.len());
-            for (age, info) in servers {
-                reply.array(2);
-                reply.integer(age.0 as i64);
-                reply.bulk_or_null(Some(info.as_bytes()).filter(|info| !info.is_empty()));
-            }
-        }
-    });
-    Ok(())
+        let servers = state.monitor.info_cache(now(), name)?;
+        Some(servers.into_iter().map(|(age, info)| (age, info.to_owned())).collect())
+    })
 }
 
 const CRASHES: [&str; 2] = ["crash-after-election", "crash-after-promotion"];
@@ -481,7 +468,7 @@ pub(super) fn simulate_failure(call: &mut Call<'_>) -> HandlerResult {
 
 /// `SENTINEL PENDING-SCRIPTS`.
 pub(super) fn pending_scripts(call: &mut Call<'_>) -> HandlerResult {
-    let jobs = call.server.watched.jobs();
+    let jobs = call.server.control.events.scripts.jobs();
     call.reply.array(jobs.len());
     for job in jobs {
         let (state, time) = match job.pid {
@@ -517,12 +504,14 @@ const TIMERS: &[(&str, TimerAccessor)] = &[
     ("ask-period", |state| &mut state.monitor.periods().ask),
     ("publish-period", |state| &mut state.monitor.periods().publish),
     ("default-down-after", |state| &mut state.defaults.down_after),
+    ("default-failover-timeout", |state| &mut state.defaults.failover_timeout),
     ("tilt-trigger", |state| &mut state.monitor.periods().tilt_trigger),
     ("tilt-period", |state| &mut state.monitor.periods().tilt),
     ("slave-reconf-timeout", |state| &mut state.monitor.periods().replica_reconf),
     ("min-link-reconnect-period", |state| &mut state.monitor.periods().reconnect),
-    ("default-failover-timeout", |state| &mut state.defaults.failover_timeout),
     ("election-timeout", |state| &mut state.monitor.periods().election),
+    ("script-max-runtime", |state| &mut state.script_timers.run_time_max),
+    ("script-retry-delay", |state| &mut state.script_timers.retry_delay),
 ];
 
 /// `SENTINEL DEBUG [name milliseconds…]`.
@@ -533,7 +522,7 @@ pub(super) fn debug(call: &mut Call<'_>) -> HandlerResult {
         if words.is_empty() {
             reply.map(TIMERS.len());
             for (name, time) in TIMERS {
-                reply.bulk(name.as_bytes());
+                reply.bulk(name.to_uppercase().as_bytes());
                 reply.bulk(time(state).0.to_string().as_bytes());
             }
             return Ok(());
@@ -555,6 +544,7 @@ pub(super) fn debug(call: &mut Call<'_>) -> HandlerResult {
             *time(state) = Millis(
                 value.ok_or_else(|| format!("ERR Invalid argument for SENTINEL DEBUG '{name}'"))?,
             );
+            call.server.control.events.scripts.set_timers(state.script_timers);
         }
         reply.ok();
         Ok(())
@@ -563,10 +553,11 @@ pub(super) fn debug(call: &mut Call<'_>) -> HandlerResult {
 
 /// Returns the `INFO sentinel` lines of the groups that Raft does not manage.
 pub(super) fn info_lines(call: &Call<'_>) -> Vec<String> {
-    let names = names(call);
-    call.server
-        .watched
-        .with(|state| names.iter().filter_map(|name| state.monitor.info_line(name)).collect())
+    let line = |name: &String| {
+        let address = master_address(call, name)?;
+        call.server.watched.with(|state| state.monitor.info_line(name, &address))
+    };
+    names(call).iter().filter_map(line).collect()
 }
 
 /// Returns the time since TILT mode was triggered, if it is active.

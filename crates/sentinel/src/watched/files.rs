@@ -100,7 +100,12 @@ impl Files {
     }
 
     /// Rewrites the config file with the current settings and master addresses.
-    pub(super) fn save(&self, config: &mut Config, monitor: &Monitor) -> Result<(), SaveError> {
+    pub(super) fn save(
+        &self,
+        config: &mut Config,
+        monitor: &Monitor,
+        is_requirepass_revoked: bool,
+    ) -> Result<(), SaveError> {
         let mut lines = config.settings().sentinel.clone();
         for (name, group) in monitor.persistent_state().groups {
             let Some(quorum) = lines.monitor(&name).map(|known| known.quorum.to_string()) else {
@@ -113,7 +118,13 @@ impl Files {
         config.set_sentinel(lines);
         let Some(path) = &self.config else { return Ok(()) };
         let text = text_of(&fs::read(path)?);
-        let written = rewrite_only(&text, config, MUTABLE_DIRECTIVES);
+        let mut written = rewrite_only(&text, config, MUTABLE_DIRECTIVES);
+        if is_requirepass_revoked {
+            // Only in the file: other sentinels may not have changed their password yet.
+            let mut cleared = config.clone();
+            cleared.force_set("requirepass", "").map_err(io::Error::other)?;
+            written = rewrite_only(&written, &cleared, &["requirepass"]);
+        }
         if config.settings().has_secrets() {
             slotward_system::make_private(path);
         }

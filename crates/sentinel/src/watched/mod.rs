@@ -7,7 +7,6 @@
 mod files;
 mod link;
 mod passwords;
-mod scripts;
 mod settings;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,23 +16,22 @@ use std::time::Duration;
 
 use slotward_config::{Config, SentinelLines};
 use slotward_redis_sentinel::{
-    Address, Destination, Effect, Event, LinkId, Monitor, Myself, PersistedGroup, RequestKind,
-    Survey,
+    Address, Destination, Effect, Event, LinkId, Monitor, Myself, Notice, PersistedGroup,
+    RequestKind, Subject, Survey,
 };
 use slotward_tls::Tls;
 use slotward_types::NodeId;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, mpsc};
 
-use crate::control::{Control, now};
+use crate::control::now;
+use crate::events::{Endpoint, Events, Mode, ScriptTimers};
 use crate::report::Failure;
 use files::Files;
 pub(crate) use files::SaveError;
 pub(crate) use files::{REDIS_CONFIG_FILE, STATE_FILE};
 use link::Login;
 use passwords::SavedPasswords;
-pub(crate) use scripts::Job;
-use scripts::Scripts;
 pub(crate) use settings::Defaults;
 
 const TICK: Duration = Duration::from_millis(50);
@@ -49,7 +47,7 @@ pub(crate) struct StartOptions {
     pub(crate) port: u16,
     /// The TLS configuration for servers and other sentinels, if they use TLS.
     pub(crate) tls: Option<Arc<Tls>>,
-    pub(crate) control: Control,
+    pub(crate) events: Events,
     pub(crate) failure: Failure,
     pub(crate) handle: Handle,
 }
@@ -60,11 +58,10 @@ pub(crate) struct MonitoredGroups(Arc<Shared>);
 
 struct Shared {
     state: Mutex<State>,
-    control: Control,
+    events: Events,
     tls: Option<Arc<Tls>>,
     failure: Failure,
     handle: Handle,
-    scripts: Scripts,
     /// Notified when a group is added.
     group_added: Notify,
 }
@@ -76,6 +73,7 @@ pub(crate) struct State {
     pub(crate) config: Config,
     /// Defaults for per-group settings.
     pub(crate) defaults: Defaults,
+    pub(crate) script_timers: ScriptTimers,
     /// The passwords that outlast a restart.
     pub(crate) passwords: SavedPasswords,
     /// Groups that clients have excluded from adoption.
@@ -89,7 +87,7 @@ pub(crate) struct State {
 impl MonitoredGroups {
     /// Starts monitoring the groups in the state file and those excluded from adoption.
     pub(crate) fn start(start: StartOptions) -> std::io::Result<MonitoredGroups> {
-        let StartOptions { mut config, file, dir, id, port, tls, control, failure, handle } = start;
+        let StartOptions { mut config, file, dir, id, port, tls, events, failure, handle } = start;
         let (files, stored) = Files::open(dir, file)?;
         if let Some(lines) = stored.lines.filter(|_| config.settings().sentinel.is_empty()) {
             config.set_sentinel(SentinelLines::from_lines(lines).unwrap_or_default());
@@ -101,6 +99,7 @@ impl MonitoredGroups {
         let state = State {
             monitor: Monitor::new(now(), me, epoch, seed),
             defaults: Defaults::default(),
+            script_timers: ScriptTimers::default(),
             passwords: stored.passwords,
             excluded: stored.kept_out,
             port,
@@ -108,18 +107,10 @@ impl MonitoredGroups {
             files,
             links: BTreeMap::new(),
         };
-        let scripts = Scripts::default();
         let group_added = Notify::new();
         let state = Mutex::new(state);
-        let watched = MonitoredGroups(Arc::new(Shared {
-            state,
-            control,
-            tls,
-            failure,
-            handle,
-            scripts,
-            group_added,
-        }));
+        let watched =
+            MonitoredGroups(Arc::new(Shared { state, events, tls, failure, handle, group_added }));
         watched.with(|state| state.apply_announce_settings());
         for monitor in &lines.monitors {
             let configured = Address::new(&monitor.host, monitor.port);
@@ -154,6 +145,8 @@ impl MonitoredGroups {
             }
             self.perform(&mut state, effect);
         }
+        // Afterwards, so that a removed group's script still hears of the removal.
+        self.0.events.set_settings(state.config.settings());
         result
     }
 
@@ -237,13 +230,16 @@ impl MonitoredGroups {
                 self.0.group_added.notified().await;
             }
             self.step(Event::Tick);
+            self.publish_masters();
             tokio::time::sleep(TICK).await;
         }
     }
 
-    /// Returns the running and queued scripts.
-    pub(crate) fn jobs(&self) -> Vec<Job> {
-        self.0.scripts.jobs()
+    /// A master's address also changes without a failover, when its name resolves differently.
+    fn publish_masters(&self) {
+        for (group, master) in self.lock().monitor.settled_masters() {
+            self.0.events.publish_watched_master(group, master);
+        }
     }
 
     fn perform(&self, state: &mut State, effect: Effect) {
@@ -282,23 +278,14 @@ impl MonitoredGroups {
                     let _ = requests.send((request, words));
                 }
             }
-            Effect::Publish { channel, message, notify } => {
-                let lines = &state.config.settings().sentinel;
-                let group = notify.and_then(|name| lines.monitor(&name));
-                if let Some(script) = group.map(|group| &group.notification_script) {
-                    self.0.scripts.run(script, vec![channel.to_owned(), message.clone()]);
+            Effect::Publish(notice) => self.0.events.publish_watched(&notice),
+            Effect::MasterChanged { group, is_leader, from, to } => {
+                if self.0.events.mode(&group) != Some(Mode::Managed) {
+                    let from = Endpoint::Watched(from);
+                    let subject = Subject::Switch { from, to: Endpoint::Watched(to) };
+                    let switch = Notice::new("+switch-master", &group, subject);
+                    self.0.events.run_reconfig_script(&switch, is_leader);
                 }
-                self.0.control.publish(channel, message);
-            }
-            Effect::MasterChanged { group, is_leader: leads, from, to } => {
-                let lines = &state.config.settings().sentinel;
-                let Some(monitor) = lines.monitor(&group) else { return };
-                let role = if leads { "leader" } else { "observer" };
-                let old = from.port.to_string();
-                let new = to.port.to_string();
-                let words = [&group, role, "start", &from.host, &old, &to.host, &new];
-                let words = words.into_iter().map(str::to_owned).collect();
-                self.0.scripts.run(&monitor.reconfig_script, words);
             }
             // Simulate a power failure.
             Effect::Crash => std::process::abort(),
@@ -335,7 +322,7 @@ impl State {
     }
 
     /// Writes the state file.
-    fn persist(&mut self) -> std::io::Result<()> {
+    pub(crate) fn persist(&mut self) -> std::io::Result<()> {
         let lines = &self.config.settings().sentinel;
         self.files.persist(&self.monitor.persistent_state(), lines, &self.excluded, &self.passwords)
     }
@@ -345,9 +332,9 @@ impl State {
         self.files.included_users(&self.config)
     }
 
-    /// Rewrites the config file.
-    pub(crate) fn save(&mut self) -> Result<(), SaveError> {
-        let saved = self.files.save(&mut self.config, &self.monitor);
+    /// Rewrites the config file. `is_requirepass_revoked` clears that setting in it.
+    pub(crate) fn save(&mut self, is_requirepass_revoked: bool) -> Result<(), SaveError> {
+        let saved = self.files.save(&mut self.config, &self.monitor, is_requirepass_revoked);
         // A read-only config file must not keep the passwords from being saved.
         self.persist()?;
         saved

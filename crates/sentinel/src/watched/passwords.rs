@@ -54,8 +54,9 @@ impl SavedPasswords {
         }
     }
 
-    /// Records the passwords in effect.
-    pub(crate) fn update(&mut self, users: &Users) {
+    /// Records the passwords in effect. Returns whether they have changed.
+    pub(crate) fn update(&mut self, users: &Users) -> bool {
+        let mut has_changed = false;
         for (name, user) in users.iter() {
             let Some(passwords) = self.0.get_mut(&text_of(name)) else { continue };
             // `nopass` is not recorded: only the configuration may open a sentinel for good.
@@ -63,8 +64,10 @@ impl SavedPasswords {
                 continue;
             }
             let before = std::mem::replace(&mut passwords.current, hashes(user));
+            has_changed |= before != passwords.current;
             passwords.revoked = &(&passwords.revoked | &before) - &passwords.current;
         }
+        has_changed
     }
 
     /// The entries that a restart needs.

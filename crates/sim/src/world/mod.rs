@@ -218,7 +218,8 @@ pub struct World {
     ready_to_exit: BTreeSet<Proc>,
     /// Whether clients are paused.
     pub(crate) clients_paused: bool,
-    pub(crate) published: Vec<(u64, &'static str, String)>,
+    /// The channels of the sentinels' events.
+    pub(crate) published: Vec<&'static str>,
     trace: Option<Tracer>,
     /// Number of events processed.
     pub(crate) events: u64,

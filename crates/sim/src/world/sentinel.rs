@@ -62,11 +62,7 @@ impl World {
                 let event = Event::Sentinel(SentinelEvent::Probed(node, reached));
                 self.schedule_local(after, proc, event);
             }
-            SentinelEffect::Publish { channel, message } => {
-                if proc == 0 {
-                    self.published.push((self.now, channel, message));
-                }
-            }
+            SentinelEffect::Publish { channel, .. } => self.published.push(channel),
         }
     }
 

@@ -96,6 +96,7 @@ impl Sentinel {
             connector: Default::default(),
             open_formation: true,
             zone: String::new(),
+            tls_port: None,
             embedded: None,
             discovers_via_masters: false,
             quorum: 2,
