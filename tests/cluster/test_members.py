@@ -134,6 +134,16 @@ def test_nodes_are_replaced_alive_or_dead_while_another_is_down(start):
     eventually(lambda: second.call("FLUSHALL") and second.call("DBSIZE") == 0, "the removed node to answer")
 
 
+# A group's new node has joined by itself, so the plan leaves fewer copies than it finds.
+@pytest.mark.parametrize(("plain", "options"), [(None, []), (0, ["--accept-risk", "mymaster"])])
+def test_a_master_without_replicas_is_replaced(start, plain, options):
+    deployment = start(plain=plain, masters=1, replicas=0, sentinels=1)
+    old, new = deployment.nodes[0], new_node(deployment)
+    write(old, "key")
+    change(old, "replace", old.address, new.address, *options)
+    assert set(members(new)) == {new.address} and count(new, "key") == 100
+
+
 def test_a_node_with_priority_0_replaces_only_a_replica_that_is_not_needed_for_failover(start):
     cluster = start(masters=1, sentinels=1)
     master, replica = cluster.nodes

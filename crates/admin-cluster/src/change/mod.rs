@@ -361,7 +361,7 @@ impl ChangeOptions {
         let is_harmless =
             |step: &Step| matches!(step, Step::TakeOver { .. } | Step::Restart { .. });
         if !plan.steps.iter().all(is_harmless) {
-            risks.checker(access).check(&plan.steps)?;
+            risks.checker(access).check(&[], &plan.steps)?;
         }
         let mut is_checked = match plan.check_memory(access) {
             Err(error) if error.is::<DoesNotFit>() => return Err(error),
@@ -391,8 +391,9 @@ impl ChangeOptions {
             // A sync can take hours, and only now do the sentinels know all about the new nodes.
             if after_syncs == Some(index) {
                 let checker = risks.checker(&executor.access);
-                checker.wait_for_masters(&plan.steps[index..], stall_timeout)?;
-                checker.check(&plan.steps[index..])?;
+                let (done, rest) = plan.steps.split_at(index);
+                checker.wait_for_masters(rest, stall_timeout)?;
+                checker.check(done, rest)?;
             }
             if matches!(step, Step::Move { .. }) && !std::mem::replace(&mut is_checked, true) {
                 executor.check_memory(plan)?;

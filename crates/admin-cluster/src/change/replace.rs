@@ -336,7 +336,8 @@ pub(super) fn admit(report: &Report, address: &str, group: Option<&str>) -> anyh
 pub(super) fn leave(access: &Access, report: &Report, node: &NodeReport) -> Vec<Step> {
     let address = node.endpoint(access.uses_tls());
     // A running member of a group would register again.
-    let stop = (!node.met && node.is_online()).then(|| Step::Stop { node: address.clone() });
+    let is_in_group = !Member::Node(node).is_cluster_node(report);
+    let stop = (is_in_group && node.is_online()).then(|| Step::Stop { node: address.clone() });
     let is_shared =
         report.nodes().any(|other| other.id != node.id && other.address == node.address);
     let forget = Step::Forget { node: if is_shared { node.id.clone() } else { address } };

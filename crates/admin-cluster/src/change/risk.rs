@@ -56,8 +56,9 @@ impl RiskCheck<'_> {
         Ok(())
     }
 
-    /// Without sentinels, nothing is known about failover and nothing is refused.
-    pub(super) fn check(&self, steps: &[Step]) -> anyhow::Result<()> {
+    /// Without sentinels, nothing is known about failover and nothing is refused. `done` are the
+    /// plan's earlier steps.
+    pub(super) fn check(&self, done: &[Step], steps: &[Step]) -> anyhow::Result<()> {
         let report = self.settled_report()?;
         if report.sentinels.is_empty() {
             return Ok(());
@@ -72,7 +73,16 @@ impl RiskCheck<'_> {
         if report.has_embedded_sentinels() {
             after.choose_embedded_voters();
         }
-        let mut before = report.layout();
+        // The plan as a whole must make nothing worse, so the replicas that it has added do not count.
+        let mut start = report.clone();
+        for step in done {
+            if let Step::Meet { node } | Step::Attend { node, .. } = step
+                && let Some(added) = report.node(node).filter(|node| node.role == "replica")
+            {
+                start.remove(added);
+            }
+        }
+        let mut before = start.layout();
         // A replacement may have joined by itself, which is not the state to compare with.
         let is_voter =
             |name: &str| report.sentinels.iter().any(|one| one.voter && one.has_name(name));

@@ -87,7 +87,10 @@ impl Executor<'_> {
     }
 
     /// Shuts a replica down.
-    pub(super) fn stop(&self, node: &str) -> anyhow::Result<()> {
+    pub(super) fn stop(&mut self, node: &str) -> anyhow::Result<()> {
+        // It may be the only node that the plan has started with.
+        let lines = self.lines()?;
+        self.ask_only(lines.into_iter().filter(|line| line.address != node).collect());
         let is_done = |lines: &[NodeLine]| {
             Ok(lines.iter().all(|line| line.address != node || line.is_down()))
         };
