@@ -106,6 +106,7 @@ CERTIFICATES = {it.name: it for it in [
     Certificate("expired-root", None, CA, signing=PAST),
     Certificate("under-expired-root", "expired-root"),
     Certificate("self-signed-expired", None, signing=PAST),
+    Certificate("cross-middle", "last-root", CA, subject="/O=Corp/CN=middle", key="middle"),
     Certificate("old-root", None, CA, subject="/O=Corp/CN=root", key="root", signing=PAST),
     Certificate("old-middle", "root", CA, subject="/O=Corp/CN=middle", key="middle", signing=PAST),
     # Purposes.

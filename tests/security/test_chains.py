@@ -134,7 +134,8 @@ def test_tools_read_the_host_name_next_to_a_critical_policy(files, name):
 
 @pytest.mark.parametrize("place", ["file", "dir"])
 def test_servers_send_the_intermediates_among_their_cas(start, files, place, tmp_path):
-    trusted = "old-middle twin-middle middle lower root"
+    # In a directory, Redis picks one of the cross-signed CAs by chance.
+    trusted = f"old-middle twin-middle middle {'cross-middle' if place == 'file' else ''} lower root"
     settings = options(files, "deep", trusted)
     if place == "dir":
         for name in trusted.split():
@@ -145,6 +146,14 @@ def test_servers_send_the_intermediates_among_their_cas(start, files, place, tmp
     server = start("--tls-port", port, "--tls-replication", "yes", *settings)
     assert answers(port, context(files, ssl.PROTOCOL_TLS_CLIENT, "plain", "root"))
     assert sends_a_command(replica(server.client()), context(files, ssl.PROTOCOL_TLS_SERVER, "plain", "root"))
+
+
+def test_concatenated_files_may_each_have_a_byte_order_mark(start_node, files, tmp_path):
+    bundle = tmp_path / "ca.pem"
+    bundle.write_text("".join("\ufeff" + files.certificate(name).read_text() for name in ("last-root", "root")))
+    port = free_port()
+    start_node("--tls-port", port, *options(files, "plain", "root")[:-1], bundle)
+    assert answers(port, context(files, ssl.PROTOCOL_TLS_CLIENT, "plain", "root"))
 
 
 @pytest.mark.parametrize("more", [[], ["--insecure"]], ids=["verifying", "insecure"])

@@ -119,9 +119,13 @@ impl Anchors {
                 continue;
             }
             let issuers = self.trusted.iter().filter(|issuer| link.is_signed_by(issuer));
-            // A CA may be present twice while it is being renewed.
+            // A CA may be present twice, renewed or cross-signed. A peer has its roots, but can use
+            // a cross-signed one, and most likely trusts what this node trusts.
             let issuer = issuers.max_by_key(|issuer| {
-                Certificate::parse(issuer.der()).map(|it| (it.is_valid_at(now), it.not_after()))
+                let is_root = issuer.is_signed_by(issuer);
+                let is_vouched_for = self.trusted.iter().any(|above| issuer.is_signed_by(above));
+                let parsed = Certificate::parse(issuer.der())?;
+                Some((parsed.is_valid_at(now), is_vouched_for, !is_root, parsed.not_after()))
             });
             if let Some(issuer) = issuer.filter(|issuer| !issuer.is_signed_by(issuer)) {
                 chain.insert(at, issuer.der().clone());

@@ -22,7 +22,10 @@ fn read(path: &Path) -> Result<Vec<u8>, String> {
              `openssl pkcs12` can convert it"
         ));
     }
-    let lines = text.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii);
+    // Each of several concatenated files may have its own mark.
+    let lines = text.split(|byte| *byte == b'\n');
+    let lines =
+        lines.map(|line| line.strip_prefix("\u{feff}".as_bytes()).unwrap_or(line).trim_ascii());
     Ok(lines.collect::<Vec<_>>().join(&b'\n'))
 }
 
