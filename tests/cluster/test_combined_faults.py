@@ -1,11 +1,13 @@
 """Two faults at once: failovers during slot moves, restarts from files, copied folders, full disks."""
 
+import contextlib
 import hashlib
 import json
 import os
 import shutil
 import signal
 import subprocess
+import threading
 
 import pytest
 import redis
@@ -437,3 +439,24 @@ def test_a_timeout_during_a_handover_ends_no_connection(start):
     for client in clients[1:]:
         reply = client.read()
         assert reply is None or reply.startswith((b"MOVED", b"UNBLOCKED")), reply
+
+
+def test_a_planned_failover_under_a_publisher_needs_no_full_sync(start):
+    group = start(plain=1, sentinels=1)
+    master, replica = pair(group)
+    is_done = threading.Event()
+
+    def publish():
+        with contextlib.suppress(redis.ConnectionError), master.client() as client:
+            while not is_done.is_set():
+                client.publish("news", "text")
+    publisher = threading.Thread(target=publish)
+    publisher.start()
+    try:
+        group.sentinels[0].call("SENTINEL", "FAILOVER", "mymaster")
+        eventually(lambda: group.settled() is replica, "the failover")
+    finally:
+        is_done.set()
+        publisher.join()
+    assert replica.info("stats")["sync_full"] == 0
+    assert not rollback_files(master)

@@ -416,7 +416,12 @@ impl ExecutionContext<'_> {
                 if pause.is_in_startup_wait() && !flags.contains(Flags::ALLOW_BUSY) {
                     return true;
                 }
-                pause.client_mode()
+                // Outside a cluster, messages travel in the log, whose end a handover has fixed.
+                if may_replicate(flags) && !self.node.is_cluster() {
+                    pause.data_mode()
+                } else {
+                    pause.client_mode()
+                }
             }
             _ => pause.data_mode(),
         };
