@@ -63,6 +63,8 @@ pub struct Admission {
     is_data_dropped: bool,
     /// This replica has yet to receive its master's data.
     pub(crate) awaits_data: bool,
+    /// The client's commands without keys read from the masters, and need none of this node's data.
+    reads_from_masters: bool,
     /// Whether the data come from a stream, whose unordered batches readers must not see.
     pub(super) applies_stream: bool,
     /// Whether commands that allocate must first enforce `maxmemory`.
@@ -176,6 +178,7 @@ impl Admission {
             is_stale,
             is_loading,
             awaits_data: node.awaits_data(role),
+            reads_from_masters: false,
             applies_stream: !role.is_master() || gate.mode() == Mode::Follower,
             is_data_dropped: is_loading && node.persistence.loading.is_data_dropped(),
             log_thresholds: Cell::new(node.observe.thresholds(live.log_thresholds)),
@@ -230,7 +233,7 @@ impl Admission {
         (self.is_stale && !flags.contains(Flags::STALE))
             .then_some(STALE)
             .or(self.region_refusal.filter(|_| flags.contains(Flags::READ)))
-            .or_else(|| self.missing_data_refusal(flags))
+            .or_else(|| self.missing_data_refusal(flags).filter(|_| !self.reads_from_masters))
     }
 
     /// The error reply for a read of data that this replica does not have yet.
@@ -265,6 +268,7 @@ impl Admission {
     /// Allows commands without keys on a stale replica, for a client that reads from other nodes.
     pub(crate) fn ignore_staleness(&mut self) {
         self.is_stale = false;
+        self.reads_from_masters = self.live.settings.cluster_enabled;
     }
 
     /// Whether a snapshot or an AOF is being loaded.

@@ -73,6 +73,10 @@ impl Replication {
             .run(|| {
                 self.log.activate(new_id);
                 self.is_propagating.store(!self.is_following(), Ordering::SeqCst);
+                // An adopted master is a replica until it is confirmed, but has the group's data.
+                if !node.is_cluster() && !self.is_following() && node.keyspace.total_keys() > 0 {
+                    self.was_current.store(true, Ordering::Relaxed);
+                }
                 node.role.enter_managed_mode();
             })
             .await;
