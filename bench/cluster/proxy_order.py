@@ -23,7 +23,8 @@ def measure(entry: harness.Process, order: str, load: tuple[int, str], requests:
     """Returns the SETs per second."""
     connections, key = load
     entry.call("CONFIG", "SET", "proxy-order", order)
-    options = ["-p", entry.proxy_port, "-P", 100, "-n", requests, "-c", connections, "-r", 100_000]
+    port = entry.client().config_get("proxy-port")["proxy-port"]
+    options = ["-p", port, "-P", 100, "-n", requests, "-c", connections, "-r", 100_000]
     started = time.monotonic()
     subprocess.run(["redis-benchmark", *map(str, options), "SET", key, "x" * 32], check=True, capture_output=True)
     return requests / (time.monotonic() - started)
