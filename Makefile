@@ -199,7 +199,8 @@ test-upgrade: build test-tools
 	OLD=$(abspath $(OLD)) $(PYTEST) -s tests/long/rolling_upgrade.py tests/long/rolling_upgrade_tls.py
 
 test-clients: build test-tools
-	@scripts/install.sh clients
+	@scripts/install.sh clients libraries
+	unshare -rn sh -c 'ip link set lo up && $(PYTHON) -m long.libraries $(if $(DRIVERS),--drivers $(DRIVERS))'
 	unshare -rn sh -c 'ip link set lo up && $(PYTEST) -s tests/long/client_suite.py tests/long/proxy_clients.py tests/long/active_clients.py'
 
 test-s3: build test-tools

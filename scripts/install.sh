@@ -204,6 +204,41 @@ client_suite() {
     touch $suite/installed
 }
 
+# Of the libraries that tests/long/libraries is for, Debian has only go-redis, and only in unstable. Its packages are
+# plain source, so they are unpacked with an apt configuration of their own, and the system stays as it is.
+library_drivers() {
+    libraries=$PWD/target/libraries
+    if [ ! -e "$libraries/installed" ]; then
+        if ! command -v micromamba >/dev/null 2>&1; then
+            say "Go comes from conda-forge: install micromamba"
+            exit 1
+        fi
+        say "installing Go and go-redis"
+        micromamba create -y -q -p "$libraries/go" -c conda-forge go-nocgo >/dev/null
+        mkdir -p "$libraries/apt/partial"
+        (
+            cd "$libraries/apt"
+            keyring=/usr/share/keyrings/debian-archive-keyring.gpg
+            echo "deb [signed-by=$keyring] http://deb.debian.org/debian unstable main" >../sources.list
+            set -- -qq -o Dir::Etc::SourceList="$libraries/sources.list" -o Dir::Etc::SourceParts=/dev/null \
+                -o Dir::State::Lists="$PWD" -o Dir::Cache="$PWD" -o APT::Sandbox::User="$(id -un)"
+            apt-get "$@" update
+            apt-get "$@" download golang-github-redis-go-redis-dev golang-github-cespare-xxhash-v2-dev \
+                golang-github-dgryski-go-rendezvous-dev
+            for package in *.deb; do dpkg -x "$package" ..; done
+        )
+        rm -r "$libraries/apt"
+        touch "$libraries/installed"
+    fi
+    # Without modules, Go resolves an import of .../v9 only for a package in GOPATH that has a go.mod.
+    driver=$libraries/usr/share/gocode/src/driver
+    rm -rf "$driver"
+    cp -r tests/long/libraries/go "$driver"
+    echo "module driver" >"$driver/go.mod"
+    GO111MODULE=off CGO_ENABLED=0 GOPATH="$libraries/usr/share/gocode" \
+        "$libraries/go/bin/go" build -gcflags=-lang=go1.22 -o "$libraries/drivers/go-redis" driver
+}
+
 # The libraries of bench/applications.
 applications() {
     need node nodejs
@@ -289,6 +324,7 @@ for part in "$@"; do
     test-package) need_test_package && apt_install ;;
     testbed) need_testbed && apt_install ;;
     clients) client_suite ;;
+    libraries) library_drivers ;;
     applications) applications ;;
     s3) s3_servers ;;
     page) need_page && apt_install && newer_node && page_modules ;;

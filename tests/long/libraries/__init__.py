@@ -1,0 +1,1 @@
+"""Client libraries of other languages, beside Redis: `python -m long.libraries`."""
