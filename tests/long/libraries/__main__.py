@@ -21,6 +21,7 @@ SETUPS = {"sentinel": (SentinelGroup, False), "sentinel-tls": (SentinelGroup, Tr
 RUNS = [f"{server}-{setup}" for setup, server in itertools.product(SETUPS, ["redis", "slotward"])]
 # Clients poll the topology up to every 5 s, so the same pause differs by that much from run to run.
 TOLERANCE_S = 5
+FAILURES = ("errors", "nils", "lost")
 
 
 def parse_arguments():
@@ -51,19 +52,27 @@ def run(name, arguments):
 
 
 def is_worse(ours, theirs):
-    if ours is None or theirs is None:
+    if ours is None or theirs is None or ours["nils"]:
         return True
-    # The number of errors follows the length of the pause, but where Redis causes none, one is too many.
-    allowed_errors = theirs["errors"] + TOLERANCE_S * RATE_PER_S if theirs["errors"] else 0
-    is_slower = not ours["recovered"] or ours["pause_s"] > theirs["pause_s"] + TOLERANCE_S
-    return ours["nils"] > 0 or (theirs["recovered"] and (is_slower or ours["errors"] > allowed_errors))
+    if not theirs["recovered"]:
+        return False
+    if not ours["recovered"] or ours["pause_s"] > theirs["pause_s"] + TOLERANCE_S:
+        return True
+    # Failures follow the length of a pause. Without one, only the call in flight may fail, which is a matter of chance.
+    allowed = failures(theirs) + (TOLERANCE_S * RATE_PER_S if failures(theirs) else 1)
+    return failures(ours) > allowed
+
+
+def failures(summary):
+    """Where Slotward refuses a call, Redis may answer it wrongly or lose it."""
+    return sum(summary[kind] for kind in FAILURES)
 
 
 def describe(summary):
     if summary is None:
         return "no reports"
     pause = f"{summary['pause_s']} s" if summary["recovered"] else "not recovered"
-    return ", ".join([pause, *(f"{summary[count]} {count}" for count in ("errors", "nils") if summary[count])])
+    return ", ".join([pause, *(f"{summary[count]} {count}" for count in FAILURES if summary[count])])
 
 
 def compare(setup, results):

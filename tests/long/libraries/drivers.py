@@ -1,10 +1,10 @@
 """A driver is a program that runs workloads with client libraries. This module starts them and records their reports.
 
 Its environment has `TOPOLOGY` (`sentinel` or `cluster`), `SEEDS` (addresses), `TAGS` (hash tags) and `CA_FILE` (empty
-without TLS). Five times a second and for each tag, it writes a key and reads `TAGpresent` from a replica. It also
+without TLS). Five times a second and for each tag, it increments a key and reads `TAGpresent` from a replica. It also
 subscribes to the shard channel `TAGnews`. For each reply or message, it prints `CLIENT WORKLOAD TAG OUTCOME`, where the
-outcome is `ok`, `nil`, or `error` and a text. Before a workload connects, it prints the outcome `start`. A line on its
-input names one more workload, which reads with a new client.
+outcome is `ok` (with the count, for an increment), `nil`, or `error` and a text. Before a workload connects, it prints
+the outcome `start`. A line on its input names one more workload, which reads with a new client.
 """
 
 import collections

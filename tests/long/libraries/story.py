@@ -38,7 +38,9 @@ def summarize(reports, start, end, has_recovered):
     start = next((report.at for report in reports if report.outcome == "start"), start)
     successes = [start, *(report.at for report in reports if report.outcome == "ok"), end]
     errors = collections.Counter(report.text[:200] for report in reports if report.outcome == "error")
+    counts = [int(report.text) for report in reports if report.outcome == "ok" and report.text]
     return {"errors": errors.total(), "nils": sum(report.outcome == "nil" for report in reports),
+            "lost": sum(max(0, before + 1 - after) for before, after in itertools.pairwise(counts)),
             "pause_s": round(max(after - before for before, after in itertools.pairwise(successes)), 1),
             "recovered": has_recovered, "commonest_errors": errors.most_common(3)}
 
@@ -50,6 +52,8 @@ def observe(drivers, tag, event, recovery_s=RECOVERY_S):
 
     start = time.monotonic()
     broken = set(drivers.reports(tag, start)) - working()
+    # A write that the event loses shows only against a count from before it.
+    time.sleep(1)
     event()
     time.sleep(WATCH_S)
     with contextlib.suppress(AssertionError):

@@ -48,6 +48,13 @@ func outcomeOf(err error, isNil bool) string {
 	}
 }
 
+func outcomeOfCount(count int64, err error) string {
+	if err != nil {
+		return outcomeOf(err, false)
+	}
+	return fmt.Sprint("ok ", count)
+}
+
 func announce(client, workload string) {
 	for _, tag := range tags {
 		report(client, workload, tag, "start")

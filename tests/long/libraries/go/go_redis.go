@@ -27,7 +27,7 @@ func connect(toReplicas bool) redis.UniversalClient {
 func write() {
 	client := connect(false)
 	repeat(name, "write", func(tag string) string {
-		return outcomeOf(client.Set(ctx, tag+name, "value", 0).Err(), false)
+		return outcomeOfCount(client.Incr(ctx, tag+name).Result())
 	})
 }
 
