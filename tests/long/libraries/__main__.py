@@ -9,6 +9,7 @@ import os
 import pathlib
 import shutil
 import sys
+import traceback
 
 from long.libraries import story
 from long.libraries.deployments import Cluster, SentinelGroup
@@ -98,12 +99,13 @@ def compare(setup, results):
 def main():
     arguments = parse_arguments()
     with concurrent.futures.ThreadPoolExecutor(arguments.jobs) as pool:
-        runs = [pool.submit(run, name, arguments) for name in fnmatch.filter(RUNS, arguments.only)]
+        runs = {name: pool.submit(run, name, arguments) for name in fnmatch.filter(RUNS, arguments.only)}
+    failed = [name for name, finished in runs.items() if finished.exception()]
+    for name in failed:
+        print(f"{name} did not finish:", *traceback.format_exception(runs[name].exception()))
     worse = sum(compare(setup, arguments.results) for setup in SETUPS)
-    for finished in runs:
-        finished.result()
-    print(f"\n{worse} did worse on Slotward")
-    return 1 if worse else 0
+    print(f"\n{worse} did worse on Slotward, and {len(failed)} runs did not finish")
+    return 1 if worse or failed else 0
 
 
 if __name__ == "__main__":

@@ -8,12 +8,15 @@ import contextlib
 import redis
 from redis.crc import key_slot
 
-from support import harness
+from support import harness, timing
 from support.certificates import Authority
 from support.harness import HOST, eventually
 
 # The same for both servers. Redis's defaults of 15 and 30 s would make any recovery of Slotward look fast.
 FAILURE_TIMEOUT_MS = 5000
+# The defaults lapse when a dozen servers and the clients start on a small machine.
+SLOTWARD_TIMING = timing.RELAXED | {"SLOTWARD_DOWN_AFTER_MS": str(FAILURE_TIMEOUT_MS),
+                                    "SLOTWARD_LEASE_MS": str(FAILURE_TIMEOUT_MS - 1000)}
 KEYS_PER_TAG = 1000
 FIRST_SYNC_S = 20
 
@@ -38,13 +41,10 @@ class Deployment(contextlib.ExitStack):
             command = [harness.BINARY, kind, file]
         process = harness.Process(command, port, folder)
         process.public_port = harness.free_port() if self.authority else port
+        process.environment = SLOTWARD_TIMING
         # For frequent calls, which would be costly with a connection each.
         process.pool = self.enter_context(process.client())
         lines = [f"port {port}", f"bind {HOST}", f"dir {folder}", *lines]
-        if not self.redis_binary:
-            # Redis has no lease. The default one lapses when a dozen servers and the clients start on a small machine.
-            lines.append(f"lease-ms {FAILURE_TIMEOUT_MS - 1000}")
-            lines.append(f"down-after-ms {FAILURE_TIMEOUT_MS}")
         if self.authority:
             certificate, key = self.authority.issue("server", f"subjectAltName=IP:{HOST}")
             lines += [f"tls-port {process.public_port}", f"tls-cert-file {certificate}", f"tls-key-file {key}",

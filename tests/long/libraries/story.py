@@ -69,7 +69,7 @@ def wait_working(drivers, tags):
         since = time.monotonic() - CALM_S
         return all(drivers.working(tag, since) == set(drivers.reports(tag, since)) for tag in tags)
 
-    eventually(drivers.have_started, "the drivers to start")
+    eventually(drivers.have_started, "the drivers to start", deadline_s=START_S)
     # A workload that never works shows in the results.
     with contextlib.suppress(AssertionError):
         eventually(all_work, "all clients to work", deadline_s=START_S)
