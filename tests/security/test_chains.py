@@ -163,6 +163,13 @@ def test_tools_send_the_intermediates_among_their_cas(files, more):
     assert sends_a_command(connecting, context(files, ssl.PROTOCOL_TLS_SERVER, "plain", "root"))
 
 
+def test_a_member_reports_that_its_certificate_is_refused(start_node, files):
+    port = free_port()
+    start_node("--tls-port", port, *options(files))
+    replica = start_node("--tls-replication", "yes", "--replicaof", HOST, port, *options(files, "for-servers"))
+    eventually(lambda: "certificate" in replica.info("stats")["slotward_refused_link0"]["error"], "the refusal")
+
+
 def test_members_verify_each_other(files, folder):
     """Each intermediate is in the CA file of only the member that needs it."""
     (sentinel,) = harness.sentinels(folder, 1, *options(files, "v1-below", "middle root"))

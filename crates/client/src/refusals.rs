@@ -18,8 +18,9 @@ const COUNT_FIELD: &str = "slotward_refused_links";
 const LINK_FIELD: &str = "slotward_refused_link";
 const ERROR_CHARS_MAX: usize = 200;
 
-const NODE_ADVICE: &str = "Check masteruser, masterauth and cluster-secret. That user needs \
-    +psync +replconf +ping, and any permission that the error names (docs/operate/users.md).";
+const NODE_ADVICE: &str = "Check masteruser, masterauth, cluster-secret and the certificate. \
+    That user needs +psync +replconf +ping, and any permission that the error names \
+    (docs/operate/users.md).";
 const SENTINEL_ADVICE: &str = "Check the sentinel's auth-user and auth-pass, or sentinel-user and \
     sentinel-pass, and grant any permission that the error names (docs/operate/users.md).";
 const ADOPTION_ADVICE: &str = "Check auth-user and auth-pass. To be adopted, a group needs \

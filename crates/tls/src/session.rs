@@ -250,7 +250,7 @@ impl Session {
                     // A protocol reply or a fatal alert.
                     self.flush(&mut send)?;
                 }
-                let consumed = consumed.map_err(invalid)?;
+                let consumed = consumed.map_err(protocol_error)?;
                 self.keep_unconsumed(&buf[consumed..total])?;
                 if into.filled().len() > before || self.has_plaintext() || !self.is_established() {
                     return Poll::Ready(Ok(()));
@@ -347,7 +347,7 @@ impl Session {
         let mut empty = ReadBuf::new(&mut []);
         let (consumed, done) =
             machine!(side, machine => run(machine, unconsumed, &mut empty, buffers, action))
-                .map_err(invalid)?;
+                .map_err(protocol_error)?;
         unconsumed.drain(..consumed);
         done.ok_or_else(|| io::ErrorKind::BrokenPipe.into())
     }
@@ -476,6 +476,22 @@ fn run<M: Machine, T>(
         if let Some(result) = end {
             return Ok((consumed, result));
         }
+    }
+}
+
+/// A refused certificate gets the code of a failed login, so that links between members report it.
+fn protocol_error(error: rustls::Error) -> io::Error {
+    use rustls::AlertDescription as Alert;
+    match error {
+        rustls::Error::AlertReceived(
+            Alert::BadCertificate
+            | Alert::UnsupportedCertificate
+            | Alert::CertificateExpired
+            | Alert::CertificateUnknown
+            | Alert::CertificateRequired
+            | Alert::UnknownCA,
+        ) => invalid(format!("NOAUTH the peer refuses this process's TLS certificate: {error}")),
+        error => invalid(error),
     }
 }
 

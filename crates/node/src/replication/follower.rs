@@ -157,6 +157,9 @@ impl Follower {
             }
             let closed = was_up && is_closed_by_peer(&error);
             self.node.replication.emit_event(NodeEvent::LinkDown { closed });
+            if let LinkError::Io(error) = &error {
+                refusals::record(Link::Replication, (host, *port), &error.to_string());
+            }
             *self.link().error.lock() = Some(error.to_string());
             let delay = if error.is_refusal() {
                 backoff.after_refusal(uptime)
