@@ -197,7 +197,7 @@ def test_no_thread_that_takes_locks_has_a_low_priority(start_node):
     client = begin_transfer(node, "script", "small")
     assert {"script", "snapshot"} <= {name for name, _ in priorities()}
     normal = os.getpriority(os.PRIO_PROCESS, node.pid)
-    assert {name for name, priority in priorities() if priority != normal} <= {"accept", "http"}
+    assert {name for name, priority in priorities() if priority != normal} <= {"http"}
     client.close()
 
 

@@ -144,7 +144,7 @@ impl TlsOptions {
 
     /// Finds out why these options do not work for a server. Sends no password.
     pub(crate) fn diagnose(&self, address: &str, timeout: Duration) -> Option<&'static str> {
-        // A busy node gives handshakes a low priority.
+        // Handshakes queue on a busy node.
         const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
         let failure = |options: &TlsOptions| {
             let timeout = if self.tls { HANDSHAKE_TIMEOUT } else { timeout };

@@ -27,9 +27,6 @@ use crate::connections::tls;
 /// kernel drops connection attempts when the queue is full, and clients retry only after a second.
 const BACKLOG_MIN: u32 = 4096;
 
-/// Nice value of the accept thread, so that workers get priority when CPUs are scarce.
-const ACCEPT_NICENESS: i32 = 10;
-
 /// A listening socket.
 #[derive(Debug)]
 pub(crate) enum Listener {
@@ -130,8 +127,10 @@ pub(crate) fn serve(node: &Arc<Node>, listeners: Vec<Listener>) -> anyhow::Resul
     Ok(())
 }
 
-/// Starts a low-priority thread for accept tasks, separate from the workers. It exits when the node
-/// shuts down.
+/// Starts a thread for accept tasks, separate from the workers. It exits when the node shuts down.
+///
+/// It has normal priority: after a failover all clients reconnect, and on a busy host their
+/// handshakes would otherwise time out again and again.
 ///
 /// # Errors
 /// If the runtime or thread cannot be created.
@@ -140,7 +139,6 @@ pub(crate) fn start_thread(node: &Arc<Node>, name: &str) -> anyhow::Result<Handl
     let handle = runtime.handle().clone();
     let node = node.clone();
     std::thread::Builder::new().name(name.to_owned()).spawn(move || {
-        slotward_system::set_nice(ACCEPT_NICENESS);
         runtime.block_on(node.process.shutdown.stopping());
     })?;
     Ok(handle)

@@ -25,6 +25,9 @@ use crate::connections::{listen, tls};
 use metrics::Metrics;
 use slotward_node::Node;
 
+/// Nice value of the HTTP thread, so that workers get priority when CPUs are scarce.
+const NICENESS: i32 = 10;
+
 /// The state shared by the HTTP handlers.
 struct Http {
     node: Arc<Node>,
@@ -96,7 +99,11 @@ fn open(site: &Arc<Http>, state: &mut HttpThread, settings: &Settings) -> anyhow
     let listeners = listen::open_port(settings, settings.http_port)?;
     let thread = match &state.thread {
         Some(thread) => thread,
-        None => state.thread.insert(listen::start_thread(&site.node, "http")?),
+        None => {
+            let thread = listen::start_thread(&site.node, "http")?;
+            thread.spawn(async { slotward_system::set_nice(NICENESS) });
+            state.thread.insert(thread)
+        }
     };
     let _guard = thread.enter();
     for listener in listeners {
