@@ -70,20 +70,21 @@ def test_subscribers_and_scripts_follow_a_managed_group(folder, start_node, stac
     assert fields(sentinel.call("SENTINEL", "MASTER", "m"))["client-reconfig-script"] == str(script)
     subscriber = stack.enter_context(Subscriber(sentinel.client()))
 
-    def link_status():
-        return fields(sentinel.call("SENTINEL", "REPLICAS", "m")[0])["master-link-status"]
+    def replica_state():
+        replica = fields(sentinel.call("SENTINEL", "REPLICAS", "m")[0])
+        return replica["master-link-status"], "s_down" in replica["flags"]
 
     # A replica is announced when it joins, and again when it has the data.
     old.call("CONFIG", "SET", "repl-diskless-sync-delay", 900)
     new = start_node("--sentinels", sentinel.address, "--shard-name", "m", "--appendonly", "yes")
     joined = replica_event("+slave", new.port, old.port)
     subscriber.wait(joined)
-    assert link_status() == "err"
+    assert replica_state() == ("err", True)
     subscriber.seen.clear()
     old.call("CONFIG", "SET", "repl-diskless-sync-delay", 0)
     old.call("CLIENT", "KILL", "TYPE", "replica")
     subscriber.wait(joined)
-    eventually(lambda: link_status() == "ok", "the link")
+    eventually(lambda: replica_state() == ("ok", False), "the link")
 
     wait_adopted(sentinel, 2)
     old.kill()

@@ -131,7 +131,8 @@ impl Topology {
     pub fn offers_replica(&self, health: &Health, id: NodeId) -> bool {
         let is_left_behind = |shard: &Shard| {
             let in_sync = &shard.in_sync.members;
-            health.of(id).detached
+            // Until its first heartbeat is known, a node has no offset.
+            (health.of(id).detached || health.of(id).offset.0 == 0)
                 && health.of(shard.master.node).liveness == Liveness::Online
                 && self.nodes.get(&id).is_none_or(|node| !in_sync.contains(&node.member()))
         };

@@ -416,7 +416,7 @@ mod tests {
     fn health() -> Health {
         let failed = NodeHealth { liveness: Liveness::Failed, ..NodeHealth::default() };
         let well = NodeHealth { offset: ReplOffset(77), ..NodeHealth::default() };
-        Health([(id(4), failed), (id(1), well)].into())
+        Health([(id(4), failed), (id(1), well), (id(2), well)].into())
     }
 
     fn view<'a>(
@@ -438,6 +438,12 @@ mod tests {
         let mut reply = Reply::new(Vec::new(), protocol);
         write(&mut reply);
         String::from_utf8(reply.into_buffer()).unwrap().replace("\r\n", " ")
+    }
+
+    #[test]
+    fn a_replica_is_not_offered_before_it_has_reported() {
+        assert!(topology().offers_replica(&health(), id(2)));
+        assert!(!topology().offers_replica(&Health::default(), id(2)));
     }
 
     #[test]

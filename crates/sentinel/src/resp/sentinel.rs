@@ -535,12 +535,16 @@ fn common_fields(
 ) -> Fields {
     let idle_time = status.map_or(0, |status| status.since_heartbeat.0).to_string();
     let sdown = status.is_some_and(|status| status.sdown);
+    let link = status.and_then(|status| Some(status.heartbeat.as_ref()?.link));
+    let lacks_data = kind == "slave"
+        && link != Some(LinkState::Up)
+        && !view.topology.offers_replica(&view.health, node.id);
     let mut fields = vec![
         ("name", name.to_owned()),
         ("ip", node.host.clone()),
         ("port", node.port.to_string()),
         ("runid", node.id.to_string()),
-        ("flags", flags(kind, status)),
+        ("flags", flags(kind, status, lacks_data)),
         ("link-pending-commands", "0".into()),
         ("link-refcount", "1".into()),
     ];
@@ -580,10 +584,12 @@ fn reported_role(kind: &str, status: Option<&NodeStatus>) -> &'static str {
     }
 }
 
-fn flags(kind: &str, status: Option<&NodeStatus>) -> String {
+/// Lettuce, go-redis and redis-py choose replicas by these flags alone, so one that `lacks_data` is
+/// shown as down.
+fn flags(kind: &str, status: Option<&NodeStatus>, lacks_data: bool) -> String {
     let has = |test: fn(&NodeStatus) -> bool| status.is_some_and(test);
     let flags = [
-        ("s_down", has(|status| status.sdown)),
+        ("s_down", lacks_data || has(|status| status.sdown)),
         ("o_down", has(|status| status.odown)),
         (kind, true),
         ("disconnected", !has(|status| status.connected)),
