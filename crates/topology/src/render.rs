@@ -627,15 +627,15 @@ mod tests {
         expect![[r#"
             192.0.2.1:31001@17001,one.example
             $9 192.0.2.1 :31001 $40 n1 *2 $8 hostname $11 one.example
-            $4 port :31001 $8 tls-port :7101 $2 ip $9 192.0.2.1 $8 endpoint $9 192.0.2.1 $8 hostname $11 one.example"#]].assert_eq(&show(&from("", false, false, Ip)));
+            $4 port :31001 $8 tls-port :32001 $2 ip $9 192.0.2.1 $8 endpoint $9 192.0.2.1 $8 hostname $11 one.example"#]].assert_eq(&show(&from("", false, false, Ip)));
         expect![[r#"
             192.0.2.1:32001@17001,one.example
             $11 one.example :32001 $40 n1 *2 $2 ip $9 192.0.2.1
-            $4 port :32001 $8 tls-port :7101 $2 ip $9 192.0.2.1 $8 endpoint $11 one.example $8 hostname $11 one.example"#]].assert_eq(&show(&from("", true, false, Hostname)));
+            $4 port :31001 $8 tls-port :32001 $2 ip $9 192.0.2.1 $8 endpoint $11 one.example $8 hostname $11 one.example"#]].assert_eq(&show(&from("", true, false, Hostname)));
         expect![[r#"
             2001:db8::1:31001@17001,one.example
             $-1 :31001 $40 n1
-            $4 port :31001 $8 tls-port :7101 $2 ip $11 2001:db8::1 $8 endpoint $0  $8 hostname $11 one.example"#]].assert_eq(&show(&from("", false, true, Unknown)));
+            $4 port :31001 $8 tls-port :32001 $2 ip $11 2001:db8::1 $8 endpoint $0  $8 hostname $11 one.example"#]].assert_eq(&show(&from("", false, true, Unknown)));
     }
 
     #[test]
