@@ -219,7 +219,8 @@ library_drivers() {
         (
             cd "$libraries/apt"
             keyring=/usr/share/keyrings/debian-archive-keyring.gpg
-            echo "deb [signed-by=$keyring] http://deb.debian.org/debian unstable main" >../sources.list
+            mirror=$(apt-get indextargets --format "\$(REPO_URI)" "Label: Debian" | head -n 1)
+            echo "deb [signed-by=$keyring] ${mirror:?run apt-get update first} unstable main" >../sources.list
             set -- -qq -o Dir::Etc::SourceList="$libraries/sources.list" -o Dir::Etc::SourceParts=/dev/null \
                 -o Dir::State::Lists="$PWD" -o Dir::Cache="$PWD" -o APT::Sandbox::User="$(id -un)"
             apt-get "$@" update
