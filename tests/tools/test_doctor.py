@@ -131,11 +131,17 @@ def test_the_doctor_finds_what_is_wrong_and_nothing_else(spread, folder):
         "delays": [address(first)],
         "hot-keys": [address(second)],
     }
-    status, found = doctor(spread, "--backups", folder)
-    assert status == 1
-    assert {rule: found.get(rule) for rule in wanted} == wanted
-    assert spread.sentinels[-1].address in found["sentinels"]
-    assert set(found) - set(wanted) == {"sentinels", "slow-commands", "settings-differ"}
+
+    def finds_all():
+        status, found = doctor(spread, "--backups", folder)
+        assert status == 1
+        assert {rule: found.get(rule) for rule in wanted} == wanted
+        assert spread.sentinels[-1].address in found.get("sentinels", [])
+        assert set(found) - set(wanted) == {"sentinels", "slow-commands", "settings-differ"}
+        return True
+
+    # If the killed sentinel led the others, no shard can fail over until they have replaced it.
+    eventually(finds_all, "the sentinels to notice both crashes")
 
     text = subprocess.run([harness.BINARY, "cluster", "doctor", "--cluster", first.address],
                           capture_output=True, text=True, timeout=60)
