@@ -156,6 +156,15 @@ def test_concatenated_files_may_each_have_a_byte_order_mark(start_node, files, t
     assert answers(port, context(files, ssl.PROTOCOL_TLS_CLIENT, "plain", "root"))
 
 
+@pytest.mark.parametrize("mark", ["-addreject", "-addtrust"])
+def test_a_ca_may_be_rejected_for_clients(start, files, tmp_path, mark):
+    bundle = tmp_path / "ca.pem"
+    subprocess.run(["openssl", "x509", "-in", files.certificate("root"), mark, "clientAuth", "-out", bundle], check=True)
+    port = free_port()
+    start("--tls-port", port, *options(files)[:-1], bundle)
+    assert answers(port, context(files, ssl.PROTOCOL_TLS_CLIENT, "plain")) == (mark == "-addtrust")
+
+
 @pytest.mark.parametrize("more", [[], ["--insecure"]], ids=["verifying", "insecure"])
 def test_tools_send_the_intermediates_among_their_cas(files, more):
     chain, key = files.identity("deep lower")

@@ -63,9 +63,9 @@ impl Anchors {
     ///
     /// # Errors
     /// If a certificate is malformed.
-    pub(crate) fn new(certificates: &[CertificateDer<'_>]) -> Result<Anchors, String> {
+    pub(crate) fn new(certificates: &[impl AsRef<[u8]>]) -> Result<Anchors, String> {
         let trusted: Option<Vec<_>> =
-            certificates.iter().map(|it| X509::parse(it).map(Arc::new)).collect();
+            certificates.iter().map(|it| X509::parse_trusted(it.as_ref()).map(Arc::new)).collect();
         let trusted = trusted.ok_or("a CA certificate is malformed")?;
         let (anchors, issued): (Vec<_>, Vec<_>) = trusted.iter().cloned().partition(|it| {
             it.has_issuer_name(it) || !trusted.iter().any(|issuer| it.is_signed_by(issuer))

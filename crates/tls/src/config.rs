@@ -227,12 +227,12 @@ fn order_chain(
 
 /// Loads the trust anchors from a file and a directory, if either is configured.
 pub(crate) fn anchors(file: &str, directory: &str) -> Result<Option<Arc<Anchors>>, TlsError> {
-    let mut trusted: Vec<CertificateDer<'static>> = Vec::new();
+    let mut trusted = Vec::new();
     if !file.is_empty() {
-        trusted = files::certificates(Path::new(file))?;
+        trusted = files::authorities(Path::new(file))?;
     }
     if !directory.is_empty() {
-        trusted.extend(files::certificates_in_dir(Path::new(directory))?);
+        trusted.extend(files::authorities_in_dir(Path::new(directory))?);
     }
     if trusted.is_empty() {
         return Ok(None);

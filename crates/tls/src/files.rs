@@ -34,15 +34,22 @@ fn read(path: &Path) -> Result<Vec<u8>, String> {
 /// # Errors
 /// If there are none, or one is malformed.
 pub(crate) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
+    let strip = |bytes: Vec<u8>| first_element(&bytes).unwrap_or(&bytes).to_vec().into();
+    Ok(authorities(path)?.into_iter().map(strip).collect())
+}
+
+/// Like [`certificates`], but a `TRUSTED CERTIFICATE` keeps the trust settings that follow it.
+///
+/// # Errors
+/// If there are none, or one is malformed.
+pub(crate) fn authorities(path: &Path) -> Result<Vec<Vec<u8>>, String> {
     let text = normalize_labels(&read(path)?);
     let sections = <(SectionKind, Vec<u8>)>::pem_slice_iter(&text);
     let mut found = Vec::new();
     for section in sections {
         let (kind, bytes) = section.map_err(|error| format!("{}: {error}", path.display()))?;
         if kind == SectionKind::Certificate {
-            // Strip the trust settings that follow a `TRUSTED CERTIFICATE`.
-            let certificate = first_element(&bytes).unwrap_or(&bytes);
-            found.push(CertificateDer::from(certificate.to_vec()));
+            found.push(bytes);
         }
     }
     match found.is_empty() {
@@ -69,7 +76,7 @@ fn normalize_labels(text: &[u8]) -> Vec<u8> {
 ///
 /// # Errors
 /// If the directory cannot be read or has no certificate.
-pub(crate) fn certificates_in_dir(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
+pub(crate) fn authorities_in_dir(path: &Path) -> Result<Vec<Vec<u8>>, String> {
     let read_error = |error| format!("cannot read {}: {error}", path.display());
     let mut files: Vec<_> = std::fs::read_dir(path)
         .map_err(read_error)?
@@ -78,7 +85,7 @@ pub(crate) fn certificates_in_dir(path: &Path) -> Result<Vec<CertificateDer<'sta
         .map_err(read_error)?;
     files.sort();
     let mut found = Vec::new();
-    for certificate in files.iter().filter_map(|file| certificates(file).ok()).flatten() {
+    for certificate in files.iter().filter_map(|file| authorities(file).ok()).flatten() {
         // `c_rehash` puts a link beside every certificate.
         if !found.contains(&certificate) {
             found.push(certificate);

@@ -8,7 +8,7 @@ use std::ptr::{self, NonNull};
 use aws_lc_sys as sys;
 use rustls::pki_types::CertificateDer;
 
-use crate::certificate::Certificate;
+use crate::certificate::{Certificate, first_element};
 
 pub(crate) use verify::{Purpose, verify};
 
@@ -39,14 +39,21 @@ impl Drop for X509 {
 impl X509 {
     /// Parses a certificate. Returns `None` if it is malformed.
     pub(crate) fn parse(der: &CertificateDer<'_>) -> Option<X509> {
-        let mut next = der.as_ptr();
-        let length = der.len().try_into().ok()?;
+        // A peer must not supply trust settings.
+        X509::parse_trusted(der).filter(|parsed| parsed.der == *der)
+    }
+
+    /// Parses a certificate and the trust settings that may follow it, such as a rejected purpose.
+    pub(crate) fn parse_trusted(bytes: &[u8]) -> Option<X509> {
+        let der = first_element(bytes)?.to_vec().into();
+        let mut next = bytes.as_ptr();
+        let length = bytes.len().try_into().ok()?;
         // SAFETY: `next` points to `length` bytes, which the result does not borrow.
-        let raw = unsafe { sys::d2i_X509(ptr::null_mut(), &raw mut next, length) };
+        let raw = unsafe { sys::d2i_X509_AUX(ptr::null_mut(), &raw mut next, length) };
         clear_errors();
-        let mut parsed = X509 { raw: NonNull::new(raw)?, der: der.clone().into_owned() };
+        let mut parsed = X509 { raw: NonNull::new(raw)?, der };
         parsed.ignore_path_length_of_leaf();
-        (next == der.as_ptr_range().end).then_some(parsed)
+        Some(parsed)
     }
 
     /// Some issuers write `CA:FALSE,pathlen:0`. OpenSSL ignores the length, while AWS-LC takes the
