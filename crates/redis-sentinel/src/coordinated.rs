@@ -60,6 +60,8 @@ impl Group {
     ) -> bool {
         self.send_to(shared, self.master, "FAILOVER", &["ABORT"]);
         self.send_to(shared, self.master, "CLIENT", &["UNPAUSE"]);
+        // The usual delay lets a rival finish, and there is none. The master may have crashed.
+        self.next_attempt_at = shared.now;
         self.abort(shared, channel)
     }
 

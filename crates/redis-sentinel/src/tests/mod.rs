@@ -133,6 +133,20 @@ fn manual_failover_demotes_the_old_master_immediately() {
 }
 
 #[test]
+fn a_failed_handover_does_not_delay_the_next_failover() {
+    let mut world = World::new(3, 3, 3);
+    world.run(Millis(5000));
+    let now = world.now;
+    // The simulated servers ignore `FAILOVER`.
+    assert_eq!(world.with_monitor(0, |monitor| monitor.fail_over_coordinated(now, GROUP)), Ok(()));
+    world.run(Millis(3000));
+    assert_eq!(event_count(&world, "-failover-abort-master-timeout"), 1);
+    world.kill_server(0);
+    world.run(Millis(3000));
+    assert!(world.agreed_master().is_some_and(|master| master != 0), "{:?}", world.emitted);
+}
+
+#[test]
 fn sentinel_votes_once_per_epoch_across_restarts() {
     let mut world = World::new(5, 3, 2);
     world.run(Millis(3000));

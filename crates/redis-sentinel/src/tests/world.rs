@@ -365,7 +365,7 @@ impl World {
         let Server { run, follows, priority, offset, .. } = &self.servers[number];
         let mut text = format!("run_id:{number}.{run}\r\nmaster_repl_offset:{offset}\r\n");
         match follows {
-            None => text.push_str("role:master\r\n"),
+            None => text.push_str("role:master\r\nmaster_failover_state:no-failover\r\n"),
             Some(Address { host, port }) => {
                 let master = self.server_at(follows.as_ref());
                 let up = master.is_some_and(|master| self.servers[master].up);
