@@ -97,6 +97,9 @@ def test_a_replica_lists_no_key_of_a_slot_in_transit(start):
     source.call("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", SLOT, SLOT, "NODE", target.call("CLUSTER", "MYID"))
     eventually(lambda: replica.call("DBSIZE"), "the first keys")
     assert (replica.call("KEYS", "*"), replica.call("RANDOMKEY"), replica.call("SCAN", 0)[1]) == ([], None, [])
+    for node in (target, replica):
+        assert node.call("CLUSTER", "COUNTKEYSINSLOT", SLOT) == 0
+        assert node.call("CLUSTER", "GETKEYSINSLOT", SLOT, 10) == []
     source.call(*FAST_SNAPSHOTS)
     eventually(lambda: len(replica.call("KEYS", "*")) == 1000, "the whole slot")
 

@@ -208,7 +208,7 @@ def test_an_import_does_not_deadlock_with_a_paused_export_and_a_snapshot(folder)
         saver.send(encode(["SAVE"]))
         assert not select.select([saver.socket], [], [], 1)[0], "the snapshot waits for the pause"
         source.call("CONFIG", "SET", "slot-migration-bytes-per-second", 0)
-        eventually(lambda: node.call("CLUSTER", "COUNTKEYSINSLOT", 15363) == 1, "the import to catch up")
+        eventually(lambda: node.call("DBSIZE") == 3, "the import to catch up")
         for process in (sentinel, witness):
             process.signal(signal.SIGCONT)
         assert saver.read() == Status(b"OK")
@@ -240,7 +240,7 @@ def test_nobody_sees_what_has_not_arrived(start):
     finally:
         replica.signal(signal.SIGCONT)
     assert client.get("{a}1") == "new"
-    eventually(lambda: target.call("CLUSTER", "COUNTKEYSINSLOT", slot) == 0, "the copy to be gone")
+    eventually(lambda: target.call("DBSIZE") == 0, "the copy to be gone")
     # Redis asks at the other end.
     task = target.call("CLUSTER", "MIGRATION", "IMPORT", slot, slot)
     eventually(lambda: cluster.master_of("{a}") is target, "the slot to arrive", 60)

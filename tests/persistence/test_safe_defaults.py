@@ -161,7 +161,7 @@ def test_encrypted_slots_do_not_move_to_a_node_without_a_key(start_node, tmp_pat
     write(source, "secret")
     target.call("CLUSTER", "MIGRATION", "IMPORT", SLOT, SLOT)
     eventually(lambda: "but the source does" in source.log, "the refusal", SOON_S)
-    assert target.call("CLUSTER", "COUNTKEYSINSLOT", SLOT) == 0
+    assert target.call("DBSIZE") == 0
 
 
 SLOW_SNAPSHOTS = ("--rdb-key-save-delay", 1000, "--enable-debug-command", "yes", "--rdbcompression", "no", *NO_DELAY)

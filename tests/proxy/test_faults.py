@@ -118,6 +118,19 @@ def test_a_replica_that_is_behind_the_topology_redirects_reads_of_moved_slots(cl
     eventually(lambda: direct.call("GET", "b") == b"v", "the slot to return")
 
 
+def test_info_counts_a_moving_slot_once(cluster):
+    client = primary(cluster.other)
+    client.pipeline([["SET", f"{{b}}{number}", "x" * 10_000] for number in range(200)])
+    cluster.owner.call("CONFIG", "SET", "slot-migration-bytes-per-second", 50_000)
+    try:
+        cluster.other.call("CLUSTER", "MIGRATION", "IMPORT", SLOT, SLOT)
+        eventually(lambda: cluster.other.call("DBSIZE"), "the first keys")
+        assert b"db0:keys=200," in client.call("INFO", "keyspace")
+    finally:
+        cluster.owner.call("CONFIG", "SET", "slot-migration-bytes-per-second", 0)
+    eventually(lambda: cluster.owner.call("DBSIZE") == 0, "the move")
+
+
 def test_a_pipeline_runs_whole_although_its_client_has_closed(cluster):
     for number in range(1, 11):
         client = primary(cluster.other)

@@ -584,7 +584,7 @@ fn countkeysinslot<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
         require_cluster_mode(call)?;
         let slot = slot(call, 2).map_err(|_| CmdError::text("ERR Invalid slot"))?;
         let count = call.in_slot(slot, call.conn.db, |view, _| view.slot_len(slot)).await;
-        call.reply.integer(count as i64);
+        call.reply.integer(if call.node.hides_slot(slot) { 0 } else { count as i64 });
         Ok(())
     })
 }
@@ -596,7 +596,8 @@ fn getkeysinslot<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
         let slot = slot(call, 2).map_err(|_| invalid())?;
         let max = usize::try_from(call.int(3)?).map_err(|_| invalid())?;
         let keys = call
-            .in_slot(slot, call.conn.db, |view, _| {
+            .in_slot(slot, call.conn.db, |view, call| {
+                let max = if call.node.hides_slot(slot) { 0 } else { max };
                 let mut keys: Vec<Vec<u8>> = Vec::new();
                 let mut cursor = 0;
                 while keys.len() < max {

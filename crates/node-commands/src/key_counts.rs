@@ -5,7 +5,7 @@ use std::fmt::Write;
 use std::time::{Duration, Instant};
 
 use slotward_commands::CmdError;
-use slotward_keyspace::DbIndex;
+use slotward_keyspace::{Db, DbIndex};
 use slotward_node::Node;
 use slotward_node::cluster::fan_out::{ShardQuery, ShardReply, query_nodes};
 use slotward_node::execution::call::NodeCall;
@@ -13,6 +13,8 @@ use slotward_node_base::platform::clock;
 use slotward_node_base::services::ttl_sample::TtlSample;
 use slotward_resp::{Args, OwnedArgs};
 use slotward_topology::SlotRanges;
+
+use super::keyspace::SLOTS_PER_TURN;
 
 /// Many clients send `INFO` when they connect, so one slow shard must not hold it up for long.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
@@ -52,14 +54,46 @@ impl KeyCounts {
         .collect()
     }
 
+    /// The same without the slots that a move copies or deletes, which another shard counts.
+    async fn of_shard(call: &mut NodeCall<'_>) -> Vec<KeyCounts> {
+        let node = call.node;
+        let mut all = KeyCounts::of_node(node);
+        if !node.cluster.moves.hides_any() {
+            return all;
+        }
+        // The hidden slots change all the time, so subtracting them from the total would be wrong.
+        for counts in &mut all {
+            let db = DbIndex(counts.db);
+            (counts.keys, counts.volatile) = (0, 0);
+            let visible = node.keyspace.used_slots(db).filter(|slot| !node.hides_slot(*slot));
+            for (index, slot) in visible.enumerate() {
+                let count = |view: &mut Db<'_>, _: &mut NodeCall<'_>| {
+                    counts.keys += view.slot_len(slot) as u64;
+                    counts.volatile += view.slot_volatile_len(slot) as u64;
+                };
+                call.in_slot(slot, db, count).await;
+                if (index + 1).is_multiple_of(SLOTS_PER_TURN) {
+                    tokio::task::yield_now().await;
+                }
+            }
+        }
+        all.retain(|counts| counts.keys > 0);
+        all
+    }
+
     /// The sums over the cluster's masters, without those that do not answer in time.
-    pub(crate) async fn of_cluster(node: &Node) -> Vec<KeyCounts> {
+    pub(crate) async fn of_cluster(call: &mut NodeCall<'_>) -> Vec<KeyCounts> {
+        let node = call.node;
         let map = node.cluster.slot_map.load_full();
         let is_master = |id| map.topology().shard_of(id).is_some_and(|it| it.master.node == id);
         let args = OwnedArgs::from_iter([&b"ALL"[..]]);
         let deadline = Instant::now() + QUERY_TIMEOUT;
         let others = query_nodes::<KeyCountsQuery>(node, is_master, args.as_args(), deadline).await;
-        let own = map.me().is_some_and(is_master).then(|| KeyCounts::of_node(node));
+        let own = if map.me().is_some_and(is_master) {
+            Some(KeyCounts::of_shard(call).await)
+        } else {
+            None
+        };
         let mut totals = BTreeMap::<u16, KeyCounts>::new();
         for counts in others.into_iter().flatten().chain(own).flatten() {
             totals.entry(counts.db).and_modify(|total| total.add(&counts)).or_insert(counts);
@@ -108,7 +142,7 @@ impl ShardQuery for KeyCountsQuery {
         call: &mut NodeCall<'_>,
         _: &SlotRanges,
     ) -> Result<ShardReply<KeyCounts>, CmdError> {
-        Ok(ShardReply { slots: SlotRanges::new(), parts: KeyCounts::of_node(call.node) })
+        Ok(ShardReply { slots: SlotRanges::new(), parts: KeyCounts::of_shard(call).await })
     }
 
     fn encode(parts: &[KeyCounts]) -> Vec<u8> {

@@ -171,7 +171,7 @@ async fn info_with_totals(call: &mut NodeCall<'_>) -> CommandResult {
     if !info::includes(&requested_sections(call), "keyspace") {
         return reply_info(call, None);
     }
-    let totals = KeyCounts::of_cluster(call.node).await;
+    let totals = KeyCounts::of_cluster(call).await;
     reply_info(call, Some(&totals))
 }
 

@@ -148,6 +148,12 @@ impl Moves {
         self.has_paused_slots.load(Ordering::SeqCst)
     }
 
+    /// Whether [`Moves::hides`] holds for some slot.
+    pub fn hides_any(&self) -> bool {
+        let unserved = self.unserved.lock();
+        !(unserved.to_clear.is_empty() && unserved.to_save.is_empty() && unserved.staged.is_empty())
+    }
+
     /// Whether the slot's data must be hidden from clients.
     pub fn hides(&self, slot: Slot) -> bool {
         let unserved = self.unserved.lock();
