@@ -1,7 +1,10 @@
 """Subscribers and scripts learn of every change, with the addresses that they can use."""
 
 import contextlib
+import json
 import pathlib
+import select
+import signal
 
 import pytest
 import redis
@@ -9,6 +12,7 @@ import redis
 from support import harness
 from support.certificates import Authority
 from support.harness import HOST, eventually
+from support.resp import Connection, encode
 from support.sentinel_events import Subscriber, adopt, fields, lone_sentinel, wait_adopted
 
 
@@ -112,6 +116,53 @@ def test_subscribers_and_scripts_follow_a_managed_group(folder, start_node, stac
     eventually(lambda: sentinel.call("SENTINEL", "GET-MASTER-ADDR-BY-NAME", "m")[1] == str(new.port), "the replay")
     eventually(lambda: not sentinel.call("SENTINEL", "PENDING-SCRIPTS"), "the scripts to end")
     assert heard.read_text().count(" start ") == 2
+
+
+def test_an_adoption_changes_nothing_for_clients(folder, start_node, stack):
+    """The nodes announce a name, for which clients are to get the address."""
+    named = ["--replica-announce-ip", "localhost"]
+    old = start_node(*named, "--repl-diskless-sync-delay", 0)
+    new = start_node(*named, "--replicaof", HOST, old.port)
+    old.call("SET", "key", "value")
+    old.wait_replicated(1)
+    monitor = [f"sentinel monitor m {HOST} {old.port} 1", "sentinel adopt m no", "sentinel resolve-hostnames yes"]
+    sentinel = start(stack, lone_sentinel(folder, *monitor))
+
+    def replicas():
+        return [fields(entry)["name"] for entry in sentinel.call("SENTINEL", "REPLICAS", "m")]
+
+    eventually(lambda: replicas() == [new.address], "the replica")
+    subscriber = stack.enter_context(Subscriber(sentinel.client()))
+    reader = Connection(new.port)
+    reader.send(encode(["XREAD", "BLOCK", 0, "STREAMS", "stream", 0]))
+    eventually(lambda: new.info("clients")["blocked_clients"], "the reader")
+
+    # A stopped replica cannot join the shard.
+    new.signal(signal.SIGSTOP)
+    sentinel.call("SENTINEL", "SET", "m", "adopt", "yes")
+    eventually(lambda: json.loads(sentinel.call("SENTINEL", "SLOTWARD-STATUS"))["shards"], "the master to join")
+    assert replicas() == [new.address]
+    new.signal(signal.SIGCONT)
+    wait_adopted(sentinel, 2)
+    eventually(lambda: replicas() == [new.address], "the adopted replica")
+    assert not select.select([reader.socket], [], [], 0)[0]
+    assert sentinel.call("SENTINEL", "GET-MASTER-ADDR-BY-NAME", "m") == [HOST, str(old.port)]
+
+    eventually(lambda: sentinel.call("SENTINEL", "FAILOVER", "m"), "the failover to start")
+    switch = f"+switch-master m {HOST} {old.port} {HOST} {new.port}"
+    subscriber.wait(switch)
+    assert [event for event in subscriber.seen if event.startswith("+switch-master")] == [switch]
+
+
+def test_a_replica_announces_the_port_that_it_replicates_over(folder, start_node, stack):
+    tls = [*Authority(pathlib.Path(folder) / "authority").server_options(), "--tls-replication", "yes"]
+    sentinel = lone_sentinel(folder)
+    sentinel.command += tls
+    start(stack, sentinel)
+    port = harness.free_port()
+    node = start_node(*tls, "--tls-port", port, "--replica-announce-port", port, "--sentinels", sentinel.address)
+    address = eventually(lambda: sentinel.call("SENTINEL", "GET-MASTER-ADDR-BY-NAME", "mymaster"), "the master")
+    assert address == [HOST, str(node.port)]
 
 
 def test_a_name_that_returns_with_another_master_is_announced(folder, stack):

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use slotward_failover::{LinkState, NodeRole, SentinelMachine};
 use slotward_redis_sentinel::Subject;
 use slotward_topology::{Member, Node, Shard, Topology};
-use slotward_types::{Epoch, NodeId};
+use slotward_types::{Epoch, NodeId, host_port};
 
 use crate::events::{Endpoint, Event, Events, Mode};
 use crate::raft::{Group, Status};
@@ -63,12 +63,23 @@ impl Announcer {
             usable: BTreeMap::new(),
             switching: BTreeMap::new(),
         };
+        announcer.on_members_changed();
+        announcer.on_names_changed();
         announcer
-            .topology
-            .shards
-            .values()
-            .for_each(|shard| announcer.announce_master(shard, false));
-        announcer
+    }
+
+    /// Has the host names of all nodes and sentinels resolved.
+    pub(super) fn on_members_changed(&self) {
+        let status = self.group.status();
+        let sentinels = status.members.values().map(|member| host_port::host(&member.resp));
+        let nodes = self.topology.nodes.values().map(|node| node.host.as_str());
+        self.events.names.set_hosts(nodes.chain(sentinels));
+    }
+
+    /// Announces the masters whose names lead to other addresses now.
+    pub(super) fn on_names_changed(&self) {
+        let is_leader = self.group.status().is_leader;
+        self.topology.shards.values().for_each(|shard| self.announce_master(shard, is_leader));
     }
 
     /// Publishes an event of the state machine, if its node is in a shard.
@@ -94,6 +105,7 @@ impl Announcer {
             return;
         }
         let before = std::mem::replace(&mut self.topology, Arc::clone(after));
+        self.on_members_changed();
         let status = self.group.status();
         if status.members.contains_key(&self.group.raft_id()) {
             self.history_end.get_or_insert(self.group.log_end().max(status.members_version));
@@ -185,6 +197,10 @@ impl Announcer {
     /// Publishes `+switch-master` if subscribers know another master under the shard's name.
     fn announce_master(&self, shard: &Shard, is_leader: bool) {
         let Some(master) = self.topology.nodes.get(&shard.master.node) else { return };
+        // Subscribers would take the name for another master. The lookup's end leads here again.
+        if self.events.names.is_pending(&master.host) {
+            return;
+        }
         let switch = self.events.set_master(&shard.name, Endpoint::node(master), Mode::Managed);
         let Some(switch) = switch else { return };
         if !self.is_history {

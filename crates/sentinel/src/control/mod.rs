@@ -139,6 +139,8 @@ enum Message {
     /// The gRPC addresses of possible members.
     PeerHints(Vec<String>),
     SetRetired(bool),
+    /// A member's host name has another address.
+    NamesChanged,
     Timing(Timing),
     Propose(Entry, oneshot::Sender<Result<(), String>>),
     /// An event for the cluster history.
@@ -224,6 +226,12 @@ impl Control {
     pub(crate) async fn set_retired(&self, is_retired: bool) {
         // Fails only when the task has ended.
         let _ = self.inbox.send(Message::SetRetired(is_retired)).await;
+    }
+
+    /// Makes this sentinel announce the masters that have a new address under their old name.
+    pub(crate) async fn on_names_changed(&self) {
+        // Fails only when the task has ended.
+        let _ = self.inbox.send(Message::NamesChanged).await;
     }
 
     /// Proposes an entry, forwarding it to the leader if needed.
@@ -352,6 +360,7 @@ pub(crate) async fn run(
         log_end: context.group.log_end(),
     };
     slotward_tasks::spawn(views::separate_state(context.control.clone(), context.group.clone()));
+    slotward_tasks::spawn(context.control.events.names.clone().refresh(context.control.clone()));
     let now = clock::now();
     let mut task = Task {
         machine: SentinelMachine::new(now, config),
@@ -468,6 +477,7 @@ impl Task {
                 addresses.iter().for_each(|address| self.context.group.add_peer_hint(address));
             }
             Message::SetRetired(is_retired) => self.context.group.set_retired(is_retired),
+            Message::NamesChanged => self.announcer.on_names_changed(),
             Message::Timing(timing) => self.context.timing = Some(timing),
             Message::Propose(entry, reply) => {
                 let group = self.context.group.clone();
@@ -565,6 +575,7 @@ impl Task {
                 None => tracing::info!(term = status.term, "no known leader"),
             }
         }
+        self.announcer.on_members_changed();
         // Nodes trust the features in any acknowledgement that counts voters, so these come first.
         self.update_features();
         self.step(SentinelEvent::MembersVersion(status.members_version));

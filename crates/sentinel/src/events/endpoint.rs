@@ -6,6 +6,7 @@ use slotward_redis_sentinel::{Address, Notice, Subject};
 use slotward_topology::{Node, Viewpoint};
 use slotward_types::host_port;
 
+use super::Names;
 use crate::raft::Member;
 
 /// All that is known about where a server or sentinel listens.
@@ -27,6 +28,18 @@ impl Endpoint {
     pub(crate) fn sentinel(member: &Member, tls_port: Option<u16>) -> Endpoint {
         let (host, port) = host_port::parse(&member.resp).unwrap_or((&member.resp, 0));
         Endpoint::Sentinel { address: Address::new(host, port), tls_port }
+    }
+
+    /// Replaces a host name by its address, if clients are to get that. Watched groups do it
+    /// themselves.
+    pub(crate) fn resolved(&self, names: &Names) -> Endpoint {
+        let mut resolved = self.clone();
+        match &mut resolved {
+            Endpoint::Node(node) => Arc::make_mut(node).host = names.for_clients(&node.host),
+            Endpoint::Sentinel { address, .. } => address.host = names.for_clients(&address.host),
+            Endpoint::Watched(_) => {}
+        }
+        resolved
     }
 
     /// The address to give this client.

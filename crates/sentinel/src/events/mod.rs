@@ -5,6 +5,7 @@
 //! clients ask for the master only once.
 
 mod endpoint;
+mod names;
 mod scripts;
 
 use std::collections::BTreeMap;
@@ -16,6 +17,7 @@ use slotward_topology::Viewpoint;
 use tokio::sync::broadcast;
 
 pub(crate) use endpoint::{Endpoint, for_client};
+pub(crate) use names::Names;
 pub(crate) use scripts::ScriptTimers;
 use scripts::Scripts;
 
@@ -39,6 +41,7 @@ pub(crate) struct Events {
     subscribers: broadcast::Sender<Arc<Event>>,
     state: Arc<Mutex<State>>,
     pub(crate) scripts: Scripts,
+    pub(crate) names: Names,
 }
 
 struct State {
@@ -61,6 +64,7 @@ impl Events {
             subscribers: broadcast::Sender::new(CAPACITY),
             state: Arc::new(Mutex::new(State { settings, groups: BTreeMap::new() })),
             scripts: Scripts::default(),
+            names: Names::default(),
         }
     }
 
@@ -73,6 +77,7 @@ impl Events {
     }
 
     pub(crate) fn set_settings(&self, settings: &Arc<Settings>) {
+        self.names.set_settings(&settings.sentinel);
         self.state().settings = Arc::clone(settings);
     }
 
@@ -83,6 +88,7 @@ impl Events {
 
     /// Logs and publishes an event, and runs its group's notification script.
     pub(crate) fn publish(&self, event: Event) {
+        let event = event.map(|endpoint| endpoint.resolved(&self.names));
         let settings = self.settings();
         if event.runs_script()
             && let Some(monitor) = settings.sentinel.monitor(&event.group)
@@ -96,6 +102,7 @@ impl Events {
 
     /// Logs and publishes an event.
     pub(crate) fn publish_without_script(&self, event: Event) {
+        let event = event.map(|endpoint| endpoint.resolved(&self.names));
         if let Some(notice) = for_client(&event, &own_viewpoint(&self.settings())) {
             tracing::info!("{} {notice}", notice.channel);
         }
@@ -142,6 +149,7 @@ impl Events {
 
     /// Records a group's master. Returns the `+switch-master` that the caller must publish, if any.
     pub(crate) fn set_master(&self, group: &str, master: Endpoint, mode: Mode) -> Option<Event> {
+        let master = master.resolved(&self.names);
         let mut state = self.state();
         let Some(known) = state.groups.get_mut(group) else {
             state.groups.insert(group.to_owned(), Announced { master, mode: Some(mode) });

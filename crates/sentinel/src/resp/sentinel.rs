@@ -8,7 +8,7 @@
 use slotward_commands::Secrets;
 use slotward_failover::{FailoverMode, FailoverRequest, LinkState, NodeRole, NodeStatus};
 use slotward_redis_sentinel::{Address, Fields, Quorum};
-use slotward_topology::{Node, Shard, Viewpoint};
+use slotward_topology::{Node, Shard};
 use slotward_types::{Millis, glob_match};
 
 use super::commands::{Call, FollowUp, HandlerResult, help, section, text};
@@ -146,7 +146,7 @@ fn history(call: &mut Call<'_>) -> HandlerResult {
 fn get_master_addr_by_name(call: &mut Call<'_>) -> HandlerResult {
     let shard = text(&call.args[2]).and_then(|name| call.view.topology.shard_named(name));
     let master = shard.and_then(|shard| call.view.topology.nodes.get(&shard.master.node));
-    let master = master.map(|node| Address::new(&node.host, node.port));
+    let master = master.map(|node| address_of(call, node));
     match master.or_else(|| watched::master_address(call, text(&call.args[2])?)) {
         Some(Address { host, port }) => {
             call.reply.array(2);
@@ -156,6 +156,11 @@ fn get_master_addr_by_name(call: &mut Call<'_>) -> HandlerResult {
         None => call.reply.null_array(),
     }
     Ok(())
+}
+
+/// The view has this client's ports already, and keeps the names for the tools.
+fn address_of(call: &Call<'_>, node: &Node) -> Address {
+    Address::new(call.server.control.events.names.for_clients(&node.host), node.port)
 }
 
 fn masters(call: &mut Call<'_>) -> HandlerResult {
@@ -174,7 +179,7 @@ fn master(call: &mut Call<'_>) -> HandlerResult {
 
 fn describe_master(call: &Call<'_>, master: &MasterRef<'_>) -> Fields {
     let (name, fields) = match master {
-        MasterRef::Shard(shard) => (&shard.name, master_fields(call.view, shard)),
+        MasterRef::Shard(shard) => (&shard.name, master_fields(call, shard)),
         MasterRef::Group(name) => {
             let master = call.server.watched.with(|state| state.monitor.master(now(), name));
             (name, watched::translate_hosts(call, master.unwrap_or_default()))
@@ -187,10 +192,7 @@ fn replicas(call: &mut Call<'_>) -> HandlerResult {
     let shard = match lookup_master(call)? {
         MasterRef::Shard(shard) => shard,
         MasterRef::Group(name) => {
-            let replicas = call.server.watched.with(|state| state.monitor.replicas(now(), &name));
-            let replicas =
-                replicas.into_iter().flatten().map(|fields| watched::translate_hosts(call, fields));
-            let replicas: Vec<Fields> = replicas.collect();
+            let replicas = watched_replicas(call, &name);
             write_entries(call, &replicas);
             return Ok(());
         }
@@ -206,9 +208,25 @@ fn replicas(call: &mut Call<'_>) -> HandlerResult {
         })
     };
     let nodes = nodes.filter(|node| !node.for_clients.hidden && !is_superseded(node));
-    let entries: Vec<Fields> = nodes.map(|node| replica_fields(view, shard, node)).collect();
+    let mut entries: Vec<Fields> = nodes.map(|node| replica_fields(call, shard, node)).collect();
+    // During an adoption, the replicas join the shard after their master.
+    let has_yet_to_join = |fields: &Fields| {
+        let has = |name, value: String| fields.contains(&(name, value));
+        let mut members = shard.members.iter().filter_map(|id| view.topology.nodes.get(id));
+        let is_member = members.any(|node| {
+            has("ip", address_of(call, node).host)
+                && [node.port, node.tls_port].iter().any(|port| has("port", port.to_string()))
+        });
+        !is_member && has("role-reported", "slave".to_owned())
+    };
+    entries.extend(watched_replicas(call, &shard.name).into_iter().filter(has_yet_to_join));
     write_entries(call, &entries);
     Ok(())
+}
+
+fn watched_replicas(call: &Call<'_>, name: &str) -> Vec<Fields> {
+    let replicas = call.server.watched.with(|state| state.monitor.replicas(now(), name));
+    replicas.into_iter().flatten().map(|fields| watched::translate_hosts(call, fields)).collect()
 }
 
 fn sentinels(call: &mut Call<'_>) -> HandlerResult {
@@ -225,7 +243,7 @@ fn sentinels(call: &mut Call<'_>) -> HandlerResult {
         .members
         .iter()
         .filter(|(_, member)| member.id != call.server.me.id)
-        .map(|(id, member)| sentinel_fields(view, &call.session.viewpoint, *id, member))
+        .map(|(id, member)| sentinel_fields(call, *id, member))
         .collect();
     write_entries(call, &entries);
     Ok(())
@@ -421,7 +439,7 @@ fn heartbeat_info(view: &SentinelView, shard: &Shard, node: &Node) -> (Millis, S
 /// The `# Sentinel` section of `INFO`.
 pub(crate) fn info(call: &Call<'_>) -> String {
     let view = call.view;
-    let shards = view.topology.shards.values().map(|shard| info_line(view, shard));
+    let shards = view.topology.shards.values().map(|shard| info_line(call, shard));
     let lines = shards.chain(watched::info_lines(call)).enumerate();
     let lines: Vec<(String, String)> =
         lines.map(|(index, line)| (format!("master{index}"), line)).collect();
@@ -446,9 +464,11 @@ pub(crate) fn info(call: &Call<'_>) -> String {
     section("Sentinel", &fields)
 }
 
-fn info_line(view: &SentinelView, shard: &Shard) -> String {
+fn info_line(call: &Call<'_>, shard: &Shard) -> String {
+    let view = call.view;
     let master = view.topology.nodes.get(&shard.master.node);
-    let address = master.map(|node| format!("{}:{}", node.host, node.port)).unwrap_or_default();
+    let address = master.map(|node| address_of(call, node));
+    let address = address.map(|it| format!("{}:{}", it.host, it.port)).unwrap_or_default();
     let status = match view.nodes.get(&shard.master.node) {
         Some(status) if status.odown => "odown",
         Some(status) if status.sdown => "sdown",
@@ -488,10 +508,11 @@ fn usable(view: &SentinelView) -> usize {
     view.group.voters.iter().filter(|id| !view.is_down(**id)).count()
 }
 
-fn master_fields(view: &SentinelView, shard: &Shard) -> Fields {
+fn master_fields(call: &Call<'_>, shard: &Shard) -> Fields {
+    let view = call.view;
     let Some(node) = view.topology.nodes.get(&shard.master.node) else { return Vec::new() };
     let status = view.nodes.get(&node.id);
-    let mut fields = common_fields(view, &shard.name, node, "master", status);
+    let mut fields = common_fields(call, &shard.name, node, "master", status);
     fields.extend([
         ("config-epoch", shard.epoch.to_string()),
         ("num-slaves", shard.replicas().count().to_string()),
@@ -503,10 +524,11 @@ fn master_fields(view: &SentinelView, shard: &Shard) -> Fields {
     fields
 }
 
-fn replica_fields(view: &SentinelView, shard: &Shard, node: &Node) -> Fields {
+fn replica_fields(call: &Call<'_>, shard: &Shard, node: &Node) -> Fields {
+    let view = call.view;
     let status = view.nodes.get(&node.id);
-    let name = format!("{}:{}", node.host, node.port);
-    let mut fields = common_fields(view, &name, node, "slave", status);
+    let name = format!("{}:{}", address_of(call, node).host, node.port);
+    let mut fields = common_fields(call, &name, node, "slave", status);
     let beat = status.and_then(|status| status.heartbeat.as_ref());
     // Clients read from a replica whose link is `ok`.
     let up =
@@ -516,7 +538,7 @@ fn replica_fields(view: &SentinelView, shard: &Shard, node: &Node) -> Fields {
     fields.extend([
         ("master-link-down-time", if up { 0 } else { idle_time }.to_string()),
         ("master-link-status", if up { "ok" } else { "err" }.into()),
-        ("master-host", master.map_or_else(|| "?".into(), |master| master.host.clone())),
+        ("master-host", master.map_or_else(|| "?".into(), |master| address_of(call, master).host)),
         ("master-port", master.map_or(0, |master| master.port).to_string()),
         ("slave-priority", node.priority.to_string()),
         ("slave-repl-offset", beat.map_or(0, |beat| beat.history.offset.0).to_string()),
@@ -527,12 +549,13 @@ fn replica_fields(view: &SentinelView, shard: &Shard, node: &Node) -> Fields {
 
 /// The fields common to masters and replicas, in Redis Sentinel's order.
 fn common_fields(
-    view: &SentinelView,
+    call: &Call<'_>,
     name: &str,
     node: &Node,
     kind: &str,
     status: Option<&NodeStatus>,
 ) -> Fields {
+    let view = call.view;
     let idle_time = status.map_or(0, |status| status.since_heartbeat.0).to_string();
     let sdown = status.is_some_and(|status| status.sdown);
     let link = status.and_then(|status| Some(status.heartbeat.as_ref()?.link));
@@ -541,7 +564,7 @@ fn common_fields(
         && !view.topology.offers_replica(&view.health, node.id);
     let mut fields = vec![
         ("name", name.to_owned()),
-        ("ip", node.host.clone()),
+        ("ip", address_of(call, node).host),
         ("port", node.port.to_string()),
         ("runid", node.id.to_string()),
         ("flags", flags(kind, status, lacks_data)),
@@ -599,9 +622,12 @@ fn flags(kind: &str, status: Option<&NodeStatus>, lacks_data: bool) -> String {
     set.join(",")
 }
 
-fn sentinel_fields(view: &SentinelView, client: &Viewpoint, id: u64, member: &Member) -> Fields {
+fn sentinel_fields(call: &Call<'_>, id: u64, member: &Member) -> Fields {
+    let view = call.view;
     let (idle_time, down) = view.liveness.get(&id).copied().unwrap_or_default();
-    let address = Endpoint::sentinel(member, view.tls_ports.get(&id).copied()).address(client);
+    let address = Endpoint::sentinel(member, view.tls_ports.get(&id).copied());
+    let address = address.resolved(&call.server.control.events.names);
+    let address = address.address(&call.session.viewpoint);
     let idle_time = idle_time.as_millis().to_string();
     let leader = view.group.leader.and_then(|leader| view.group.members.get(&leader));
     let mut fields = vec![

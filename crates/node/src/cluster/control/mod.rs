@@ -478,7 +478,8 @@ fn connect(
         node.cluster.moves.start_task(node, file.member());
     }
     // A master without a lease serves nothing, as required until the sentinels assign a role.
-    node.role.set_role(true, Epoch(0));
+    // An adopted replica goes on answering reads.
+    node.role.set_role(!node.replication.is_following(), Epoch(0));
     DataPlaneControl::new(Arc::clone(node), file.member()).publish(&initial_topology);
     // Epochs of another shard are meaningless in this one.
     let saved =
@@ -544,6 +545,7 @@ fn registration(
     let port = announced_port(settings);
     let tls_port = match settings.cluster_announce_tls_port {
         0 if settings.port == 0 => port,
+        0 if announces_tls_port(settings) => settings.replica_announce_port,
         0 => settings.tls_port,
         announced => announced,
     };
@@ -585,15 +587,21 @@ fn registration(
 /// The port in this node's address. That is its TLS port if it has no other.
 fn announced_port(settings: &Settings) -> u16 {
     let only_port = if settings.port == 0 { settings.cluster_announce_tls_port } else { 0 };
-    [
-        settings.cluster_announce_port,
-        only_port,
-        settings.replica_announce_port,
-        settings.announce_port,
-    ]
-    .into_iter()
-    .find(|&port| port > 0)
-    .unwrap_or_else(|| settings.own_port())
+    let as_replica = if announces_tls_port(settings) { 0 } else { settings.replica_announce_port };
+    [settings.cluster_announce_port, only_port, as_replica, settings.announce_port]
+        .into_iter()
+        .find(|&port| port > 0)
+        .unwrap_or_else(|| settings.own_port())
+}
+
+/// Whether `replica-announce-port` stands for the TLS port of a node that also has a plain one. As
+/// in Redis, it is the port that replication uses.
+fn announces_tls_port(settings: &Settings) -> bool {
+    let has_both = settings.port != 0 && settings.tls_port != 0;
+    has_both
+        && settings.tls_replication
+        && !settings.cluster_enabled
+        && settings.replica_announce_port != 0
 }
 
 /// The host to announce. In order of preference: the configured host, the host known to the
