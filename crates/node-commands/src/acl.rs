@@ -203,7 +203,7 @@ fn edit_user(call: &NodeCall<'_>, users: &mut Draft<'_>) -> CommandResult {
 
 fn setuser_immediate(call: &mut NodeCall<'_>) -> Option<CommandResult> {
     can_change_synchronously(call.node).then(|| {
-        change_local(call.node, call.conn.client.id, |users| edit_user(call, users))?;
+        change_local(call.node, call.caller.client.id, |users| edit_user(call, users))?;
         call.reply.ok();
         Ok(())
     })
@@ -219,8 +219,8 @@ fn setuser<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
 
 /// Closes the connection after its reply if its user was deleted.
 fn close_if_user_deleted(call: &mut NodeCall<'_>) {
-    if call.conn.account.as_ref().is_some_and(|account| !call.node.acl.has_account(account)) {
-        call.conn.closing = true;
+    if call.caller.account.as_ref().is_some_and(|account| !call.node.acl.has_account(account)) {
+        call.session.closing = true;
     }
 }
 
@@ -310,7 +310,7 @@ fn users(call: &mut NodeCall<'_>) -> CommandResult {
 }
 
 fn whoami(call: &mut NodeCall<'_>) -> CommandResult {
-    let name = call.conn.account.as_ref().map(|account| &*account.name);
+    let name = call.caller.account.as_ref().map(|account| &*account.name);
     call.reply.bulk_or_null(name);
     Ok(())
 }
@@ -340,7 +340,7 @@ fn dryrun(call: &mut NodeCall<'_>) -> CommandResult {
         return Err(registry.arity_error(id));
     }
     let databases = call.node.keyspace.databases();
-    let request = AclRequest { registry, id, argv, db: call.conn.db.0, databases };
+    let request = AclRequest { registry, id, argv, db: call.caller.db.0, databases };
     match account.user.load().check(&request) {
         Ok(()) => call.reply.ok(),
         Err(denied) => call.reply.bulk(acl::text(&account, denied, &request, true).as_bytes()),

@@ -35,7 +35,7 @@ pub(super) fn times(call: &mut NodeCall<'_>) -> CommandResult {
             "ERR This node is not currently writing to its replication log",
         ));
     }
-    node.persistence.backups.on_report(call.conn.client.id, clock::boot_now(), empty_masters);
+    node.persistence.backups.on_report(call.caller.client.id, clock::boot_now(), empty_masters);
     let now = clock::unix_now();
     node.replication.enable_timestamps_for(now, Millis(seconds.min(3600) * 1000));
     call.reply.integer(now.0 / 1000);

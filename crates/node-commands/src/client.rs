@@ -3,7 +3,7 @@
 use slotward_commands::{Arg, CmdError, Command, CommandId, Flags, Group};
 use slotward_node::execution::blocking::{self, UnblockMode};
 use slotward_node::execution::call::{CommandResult, Handler, NodeCall, NodeCommand};
-use slotward_node::execution::conn::ReplyMode;
+use slotward_node::execution::caller::ReplyMode;
 use slotward_node::execution::in_sync::{NO_IN_SYNC_SET, WriteAcks};
 use slotward_node_base::platform::clock;
 use slotward_node_base::services::clients::{Client, mark};
@@ -299,12 +299,12 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
 )];
 
 fn id(call: &mut NodeCall<'_>) -> CommandResult {
-    call.reply.integer(call.conn.client.id as i64);
+    call.reply.integer(call.caller.client.id as i64);
     Ok(())
 }
 
 fn getname(call: &mut NodeCall<'_>) -> CommandResult {
-    let name = call.conn.client.names.lock().name.clone();
+    let name = call.caller.client.names.lock().name.clone();
     call.reply.bulk_or_null((!name.is_empty()).then_some(name.as_bytes()));
     Ok(())
 }
@@ -322,7 +322,7 @@ fn printable(bytes: &[u8]) -> Option<String> {
 }
 
 fn setname(call: &mut NodeCall<'_>) -> CommandResult {
-    call.conn.client.names.lock().name = valid_name(call.arg(2))?;
+    call.caller.client.names.lock().name = valid_name(call.arg(2))?;
     call.reply.ok();
     Ok(())
 }
@@ -338,7 +338,7 @@ fn setinfo(call: &mut NodeCall<'_>) -> CommandResult {
                 .into(),
         )
     })?;
-    let mut names = call.conn.client.names.lock();
+    let mut names = call.caller.client.names.lock();
     if attribute == "lib-name" {
         names.lib_name = value;
     } else {
@@ -351,11 +351,11 @@ fn setinfo(call: &mut NodeCall<'_>) -> CommandResult {
 
 fn describe(call: &NodeCall<'_>, client: &Client) -> String {
     use std::sync::atomic::Ordering;
-    if client.id == call.conn.client.id {
+    if client.id == call.caller.client.id {
         // Other clients are shown as of their last batch; the caller sees its own current state.
         client.last_active.store(call.now.0, Ordering::Relaxed);
-        client.db.store(call.conn.db.0, Ordering::Relaxed);
-        client.last_command.store(call.conn.last_command, Ordering::Relaxed);
+        client.db.store(call.caller.db.0, Ordering::Relaxed);
+        client.last_command.store(call.caller.last_command, Ordering::Relaxed);
     }
     let last = client.last_command.load(Ordering::Relaxed);
     let command = if last == u16::MAX {
@@ -367,7 +367,7 @@ fn describe(call: &NodeCall<'_>, client: &Client) -> String {
 }
 
 fn info(call: &mut NodeCall<'_>) -> CommandResult {
-    let line = describe(call, &call.conn.client) + "\n";
+    let line = describe(call, &call.caller.client) + "\n";
     call.reply.verbatim("txt", line.as_bytes());
     Ok(())
 }
@@ -393,9 +393,9 @@ fn kill(call: &mut NodeCall<'_>) -> CommandResult {
             .retain(|client| !client.has_flag(mark::PROXY_LINK) || client.has_flag(mark::BLOCKED));
     }
     for client in &victims {
-        if client.id == call.conn.client.id {
+        if client.id == call.caller.client.id {
             // Close the calling connection only after the reply.
-            call.conn.closing = true;
+            call.session.closing = true;
         } else {
             client.kill();
         }
@@ -410,13 +410,13 @@ fn kill(call: &mut NodeCall<'_>) -> CommandResult {
 
 fn reply(call: &mut NodeCall<'_>) -> CommandResult {
     if call.is_word(2, "ON") {
-        call.conn.reply_mode = ReplyMode::On;
+        call.caller.reply_mode = ReplyMode::On;
         call.reply.ok();
     } else if call.is_word(2, "OFF") {
-        call.conn.reply_mode = ReplyMode::Off;
+        call.caller.reply_mode = ReplyMode::Off;
     } else if call.is_word(2, "SKIP") {
-        if call.conn.reply_mode != ReplyMode::Off {
-            call.conn.reply_mode = ReplyMode::SkipNext;
+        if call.caller.reply_mode != ReplyMode::Off {
+            call.caller.reply_mode = ReplyMode::SkipNext;
         }
     } else {
         return Err(CmdError::Syntax);
@@ -436,7 +436,7 @@ fn parse_on_off(call: &NodeCall<'_>) -> Result<bool, CmdError> {
 
 fn no_evict(call: &mut NodeCall<'_>) -> CommandResult {
     let on = parse_on_off(call)?;
-    call.conn.client.set_flag(mark::NO_EVICT, on);
+    call.caller.client.set_flag(mark::NO_EVICT, on);
     call.reply.ok();
     Ok(())
 }
@@ -455,16 +455,16 @@ fn maint_notifications(call: &mut NodeCall<'_>) -> CommandResult {
         _ => return Err(CmdError::Syntax),
     };
     // These ports hide the topology.
-    let client = &call.conn.client;
+    let client = &call.caller.client;
     client.set_flag(
         mark::MAINTENANCE,
-        on && !call.conn.is_proxy_client() && !client.has_flag(mark::READER),
+        on && !call.session.is_proxy_client() && !client.has_flag(mark::READER),
     );
     client.set_flag(mark::MOVING_ENDPOINT, takes_endpoint && !client.has_flag(mark::MASTER_ONLY));
     client.set_flag(mark::MOVING_NULL, call.is_word(4, "NONE"));
     for notification in call.node.cluster.maintenance.running() {
-        call.conn
-            .mailbox
+        call.session
+            .mailbox()
             .put_notification(&notification, &call.live.settings.client_output_buffer_limit.pubsub);
     }
     call.reply.ok();
@@ -474,7 +474,7 @@ fn maint_notifications(call: &mut NodeCall<'_>) -> CommandResult {
 /// Unknown capabilities are ignored, as in Valkey.
 fn capa(call: &mut NodeCall<'_>) -> CommandResult {
     if (2..call.argv.len()).any(|index| call.is_word(index, "REDIRECT")) {
-        call.conn.client.set_flag(mark::REDIRECT, true);
+        call.caller.client.set_flag(mark::REDIRECT, true);
     }
     call.reply.ok();
     Ok(())
@@ -482,8 +482,8 @@ fn capa(call: &mut NodeCall<'_>) -> CommandResult {
 
 fn no_touch(call: &mut NodeCall<'_>) -> CommandResult {
     let on = parse_on_off(call)?;
-    call.conn.client.set_flag(mark::NO_TOUCH, on);
-    call.conn.no_touch = on;
+    call.caller.client.set_flag(mark::NO_TOUCH, on);
+    call.caller.no_touch = on;
     call.reply.ok();
     Ok(())
 }
@@ -491,7 +491,7 @@ fn no_touch(call: &mut NodeCall<'_>) -> CommandResult {
 /// Takes effect with the next batch of commands.
 fn max_staleness(call: &mut NodeCall<'_>) -> CommandResult {
     let millis = u64::try_from(call.int(2)?).map_err(|_| CmdError::NotAnInteger)?;
-    call.conn.staleness_max = (millis > 0).then_some(Millis(millis));
+    call.caller.staleness_max = (millis > 0).then_some(Millis(millis));
     call.reply.ok();
     Ok(())
 }
@@ -501,8 +501,8 @@ fn write_acks(call: &mut NodeCall<'_>) -> CommandResult {
     if acks == WriteAcks::InSync && !call.role.is_managed() {
         return Err(CmdError::text(NO_IN_SYNC_SET));
     }
-    call.conn.set_write_acks(call.node, acks);
-    call.conn.refresh_ack_mode(call.role, call.live.waits_in_sync);
+    call.caller.set_write_acks(call.node, acks);
+    call.output.refresh_ack_mode(call.caller.write_acks, call.role, call.live.waits_in_sync);
     call.reply.ok();
     Ok(())
 }
@@ -512,7 +512,7 @@ fn order(call: &mut NodeCall<'_>) -> CommandResult {
         true => None,
         false => Some(CommandOrder::parse(call.arg(2)).ok_or(CmdError::Syntax)?),
     };
-    call.conn.set_command_order(order);
+    call.session.set_command_order(order);
     call.reply.ok();
     Ok(())
 }

@@ -174,7 +174,7 @@ impl Filter {
     pub(super) fn find(&self, call: &NodeCall<'_>) -> Vec<std::sync::Arc<Client>> {
         let mut clients = call.node.clients.all();
         clients.retain(|client| {
-            let is_skipped = self.skip_me && client.id == call.conn.client.id;
+            let is_skipped = self.skip_me && client.id == call.caller.client.id;
             !is_skipped
                 && !client.is_killed()
                 && self.conditions.iter().all(|(is_negated, condition)| {

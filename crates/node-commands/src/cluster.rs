@@ -475,7 +475,7 @@ fn view<R>(
     require_cluster_mode(call)?;
     let map = call.node.cluster.slot_map.load_full();
     let health = control::health(call.node);
-    let client = call.conn.client.viewpoint(&call.live.settings);
+    let client = call.caller.client.viewpoint(&call.live.settings);
     let topology = map.topology();
     let now = call.now;
     let view = TopologyView { topology, viewer: map.me(), health: &health, now, client: &client };
@@ -484,23 +484,23 @@ fn view<R>(
 
 fn asking(call: &mut NodeCall<'_>) -> CommandResult {
     require_cluster_mode(call)?;
-    call.conn.asking = true;
+    call.session.asking = true;
     call.reply.ok();
     Ok(())
 }
 
 fn readonly(call: &mut NodeCall<'_>) -> CommandResult {
     require_cluster_mode(call)?;
-    call.conn.readonly = true;
-    call.conn.client.set_flag(mark::READONLY, true);
+    call.caller.readonly = true;
+    call.caller.client.set_flag(mark::READONLY, true);
     call.reply.ok();
     Ok(())
 }
 
 fn readwrite(call: &mut NodeCall<'_>) -> CommandResult {
     require_cluster_mode(call)?;
-    call.conn.readonly = false;
-    call.conn.client.set_flag(mark::READONLY, false);
+    call.caller.readonly = false;
+    call.caller.client.set_flag(mark::READONLY, false);
     call.reply.ok();
     Ok(())
 }
@@ -583,7 +583,7 @@ fn countkeysinslot<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
     Box::pin(async move {
         require_cluster_mode(call)?;
         let slot = slot(call, 2).map_err(|_| CmdError::text("ERR Invalid slot"))?;
-        let count = call.in_slot(slot, call.conn.db, |view, _| view.slot_len(slot)).await;
+        let count = call.in_slot(slot, call.caller.db, |view, _| view.slot_len(slot)).await;
         call.reply.integer(if call.node.hides_slot(slot) { 0 } else { count as i64 });
         Ok(())
     })
@@ -596,7 +596,7 @@ fn getkeysinslot<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
         let slot = slot(call, 2).map_err(|_| invalid())?;
         let max = usize::try_from(call.int(3)?).map_err(|_| invalid())?;
         let keys = call
-            .in_slot(slot, call.conn.db, |view, call| {
+            .in_slot(slot, call.caller.db, |view, call| {
                 let max = if call.node.hides_slot(slot) { 0 } else { max };
                 let mut keys: Vec<Vec<u8>> = Vec::new();
                 let mut cursor = 0;
@@ -735,7 +735,7 @@ fn change<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
             .handle
             .get()
             .ok_or(CmdError::text("ERR the control plane is not running"))?;
-        let reply = control.change_for(&call.conn.client, change).await;
+        let reply = control.change_for(&call.caller.client, change).await;
         let reply = reply.map_err(|refusal| text_error(refusal.text))?;
         call.reply.simple(&reply);
         Ok(())

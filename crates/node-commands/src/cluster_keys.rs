@@ -157,7 +157,7 @@ impl KeysQuery {
         part: &mut KeysPart,
     ) -> Option<bool> {
         let node = call.node;
-        let db = call.conn.db;
+        let db = call.caller.db;
         let found = &mut part.found;
         let Operation::Scan(cursor, options) = &self.0 else {
             let random = call.worker.random.borrow_mut().next_u64();
@@ -217,7 +217,7 @@ impl ShardQuery for KeysQuery {
     ) -> Result<ShardReply<KeysPart>, CmdError> {
         let retry = || Ok(ShardReply { slots: SlotRanges::new(), parts: Vec::new() });
         let node = call.node;
-        let db = call.conn.db;
+        let db = call.caller.db;
         let mut part = KeysPart::default();
         let slots = served_subset(node, slots);
         let role = node.role.load();

@@ -131,7 +131,7 @@ async fn set(call: &mut NodeCall<'_>) -> CommandResult {
         Some(_) => None,
         None => settings::shared::take_notifications(
             call.node,
-            call.conn.is_proxy_client(),
+            call.session.is_proxy_client(),
             &mut pairs,
         )?,
     };
@@ -165,14 +165,14 @@ async fn set(call: &mut NodeCall<'_>) -> CommandResult {
         }
     }
     call.node.update_credentials();
-    settings::shared::update_secrets(call.node, &call.conn.client, &pairs);
+    settings::shared::update_secrets(call.node, &call.caller.client, &pairs);
     if let Some(value) = notifications {
-        settings::shared::share_notifications(call.node, &call.conn.client, value).await?;
+        settings::shared::share_notifications(call.node, &call.caller.client, value).await?;
     }
     // The new monitoring settings already apply to this command.
     call.log_thresholds.set(call.node.observe.thresholds(call.node.live.load().log_thresholds));
     // A transaction would hold its slots meanwhile.
-    if had_aof && call.node.persistence.aof.is_off() && call.conn.pending_effects.is_none() {
+    if had_aof && call.node.persistence.aof.is_off() && !call.unit.is_atomic() {
         slotward_node::persistence::aof::wait_until_closed(call.node).await;
     }
     call.reply.ok();

@@ -7,7 +7,7 @@ use slotward_keyspace::DbIndex;
 use slotward_node::execution::acl;
 use slotward_node::execution::admission::MISCONF;
 use slotward_node::execution::call::{CommandResult, Handler, NodeCall, NodeCommand};
-use slotward_node::execution::conn::ReplyMode;
+use slotward_node::execution::caller::ReplyMode;
 use slotward_node::execution::in_sync::WriteAcks;
 use slotward_node_base::services::clients::mark;
 use slotward_resp::Protocol;
@@ -131,7 +131,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
 ];
 
 fn ping(call: &mut NodeCall<'_>) -> CommandResult {
-    if call.argv.len() <= 2 && call.conn.is_in_subscriber_mode() {
+    if call.argv.len() <= 2 && call.caller.is_in_subscriber_mode() {
         // Use the Pub/Sub message format, the only one that the client expects.
         call.reply.array(2);
         call.reply.bulk(b"pong");
@@ -159,32 +159,32 @@ fn echo(call: &mut NodeCall<'_>) -> CommandResult {
 }
 
 fn quit(call: &mut NodeCall<'_>) -> CommandResult {
-    call.conn.closing = true;
+    call.session.closing = true;
     call.reply.ok();
     Ok(())
 }
 
 fn reset(call: &mut NodeCall<'_>) -> CommandResult {
-    call.conn.end_transaction();
-    call.conn.unsubscribe_all(call.worker);
-    call.conn.disable_tracking(call.node);
-    call.node.observe.remove_monitor(&call.conn.client);
-    call.conn.db = DbIndex::default();
-    call.conn.readonly = call.conn.client.has_flag(mark::READER);
-    call.conn.fieldsets.clear();
-    call.conn.asking = false;
-    call.conn.no_touch = false;
-    call.conn.staleness_max = None;
-    call.conn.set_command_order(None);
-    call.conn.set_write_acks(call.node, WriteAcks::Default);
-    call.conn.refresh_ack_mode(call.role, call.live.waits_in_sync);
-    call.conn.reply_mode = ReplyMode::On;
-    call.conn.set_account(call.node.acl.implicit_account());
-    call.conn
+    call.session.end_transaction();
+    call.session.unsubscribe_all(call.worker);
+    call.session.disable_tracking(call.node);
+    call.node.observe.remove_monitor(&call.caller.client);
+    call.caller.db = DbIndex::default();
+    call.caller.readonly = call.caller.client.has_flag(mark::READER);
+    call.caller.fieldsets.clear();
+    call.session.asking = false;
+    call.caller.no_touch = false;
+    call.caller.staleness_max = None;
+    call.session.set_command_order(None);
+    call.caller.set_write_acks(call.node, WriteAcks::Default);
+    call.output.refresh_ack_mode(call.caller.write_acks, call.role, call.live.waits_in_sync);
+    call.caller.reply_mode = ReplyMode::On;
+    call.caller.set_account(call.node.acl.implicit_account());
+    call.caller
         .client
         .set_flag(mark::READONLY | mark::NO_EVICT | mark::NO_TOUCH | mark::MAINTENANCE, false);
-    call.conn.client.names.lock().name.clear();
-    call.conn.set_protocol(Protocol::Resp2, call.reply);
+    call.caller.client.names.lock().name.clear();
+    call.caller.set_protocol(Protocol::Resp2, call.reply);
     call.reply.simple("RESET");
     Ok(())
 }
@@ -192,12 +192,12 @@ fn reset(call: &mut NodeCall<'_>) -> CommandResult {
 fn select(call: &mut NodeCall<'_>) -> CommandResult {
     let number = slotward_commands::parse_integer(&call.argv[1]).ok_or(CmdError::NotAnInteger)?;
     if call.live.data.is_single_db_cluster() && number != 0 {
-        return Err(CmdError::text(match call.conn.is_proxy_client() {
+        return Err(CmdError::text(match call.session.is_proxy_client() {
             true => "ERR DB index is out of range: set cluster-databases for more than one",
             false => "ERR SELECT is not allowed in cluster mode",
         }));
     }
-    call.conn.db = db_index(call, 1)?;
+    call.caller.db = db_index(call, 1)?;
     call.reply.ok();
     Ok(())
 }
@@ -218,14 +218,14 @@ fn auth(call: &mut NodeCall<'_>) -> CommandResult {
         _ => return Err(CmdError::Syntax),
     };
     let account = acl::authenticate_user(call, name, password).ok_or(WRONG_PASSWORD)?;
-    call.conn.set_account(Some(account));
-    call.conn.rank_login(call.node);
+    call.caller.set_account(Some(account));
+    call.session.rank_login(call.node, call.caller);
     call.reply.ok();
     Ok(())
 }
 
 fn hello(call: &mut NodeCall<'_>) -> CommandResult {
-    let mut protocol = call.conn.protocol;
+    let mut protocol = call.caller.protocol;
     if call.argv.len() > 1 {
         protocol = match slotward_commands::parse_integer(&call.argv[1]) {
             Some(2) => Protocol::Resp2,
@@ -259,7 +259,7 @@ fn hello(call: &mut NodeCall<'_>) -> CommandResult {
         Some((name, password)) => {
             Some(acl::authenticate_user(call, name, password).ok_or(WRONG_PASSWORD)?)
         }
-        None => call.conn.account.clone().or_else(|| call.node.acl.implicit_account()),
+        None => call.caller.account.clone().or_else(|| call.node.acl.implicit_account()),
     };
     if account.is_none() {
         return Err(CmdError::text(
@@ -268,25 +268,25 @@ fn hello(call: &mut NodeCall<'_>) -> CommandResult {
              select the RESP protocol version at the same time",
         ));
     }
-    call.conn.set_account(account);
-    call.conn.rank_login(call.node);
+    call.caller.set_account(account);
+    call.session.rank_login(call.node, call.caller);
     if let Some(name) = name {
-        call.conn.client.names.lock().name = name;
+        call.caller.client.names.lock().name = name;
     }
-    call.conn.set_protocol(protocol, call.reply);
+    call.caller.set_protocol(protocol, call.reply);
     write_hello(call);
     Ok(())
 }
 
 fn write_hello(call: &mut NodeCall<'_>) {
-    let is_proxied = call.conn.is_proxy_client();
+    let is_proxied = call.session.is_proxy_client();
     let mode =
         if call.live.settings.cluster_enabled && !is_proxied { "cluster" } else { "standalone" };
     let role = if call.node.role.load().is_master() || is_proxied { "master" } else { "replica" };
     let zone = &call.live.settings.zone;
     // `slotward export` must know, also as a user without `INFO`. Other clients get Redis's fields.
     let reports_encryption = slotward_encryption::key_store().is_enabled()
-        && call.conn.client.names.lock().name == slotward_client::NAME_TOOL[3];
+        && call.caller.client.names.lock().name == slotward_client::NAME_TOOL[3];
     let reply = &mut *call.reply;
     reply.map(7 + usize::from(!zone.is_empty()) + usize::from(reports_encryption));
     for (field, value) in [("server", "redis"), ("version", slotward_types::REDIS_VERSION)] {
@@ -296,7 +296,7 @@ fn write_hello(call: &mut NodeCall<'_>) {
     reply.bulk(b"proto");
     reply.integer(if reply.protocol() == Protocol::Resp3 { 3 } else { 2 });
     reply.bulk(b"id");
-    reply.integer(call.conn.client.id as i64);
+    reply.integer(call.caller.client.id as i64);
     for (field, value) in [("mode", mode), ("role", role)] {
         reply.bulk(field.as_bytes());
         reply.bulk(value.as_bytes());

@@ -99,7 +99,7 @@ fn debug<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
                 )))
             }
             ("replicate", 3..) => {
-                call.node.replication.append(None, &[(call.conn.db, call.argv.from(2))]);
+                call.node.replication.append(None, &[(call.caller.db, call.argv.from(2))]);
                 call.reply.ok();
                 Ok(())
             }
@@ -161,7 +161,7 @@ async fn sleep(call: &mut NodeCall<'_>) -> CommandResult {
 async fn object(call: &mut NodeCall<'_>) -> CommandResult {
     let bytes = call.arg(2).to_vec();
     let key = call.node.keyspace.key(&bytes);
-    let db = call.conn.db;
+    let db = call.caller.db;
     // An expired key stays visible here until it is accessed.
     let policy = ExpiryPolicy::Ignore;
     let info =

@@ -3,19 +3,19 @@
 
 use std::rc::Rc;
 use std::sync::Arc;
-use std::task::Waker;
 use std::time::{Duration, Instant};
 
 use slotward_commands::{CmdError, CommandLookup, Flags};
 use slotward_keyspace::DbIndex;
 use slotward_node::execution::admission::Admission;
-use slotward_node::execution::backpressure;
 use slotward_node::execution::batch::Batch;
 use slotward_node::execution::call::{CommandResult, Exec, NodeCall};
-use slotward_node::execution::conn::{Conn, ReplyMode};
+use slotward_node::execution::caller::Caller;
+use slotward_node::execution::caller::ReplyMode;
+use slotward_node::execution::conn::Conn;
+use slotward_node::execution::delay::Point;
 use slotward_node::execution::prepare::PREFETCH_GROUP;
 use slotward_node::execution::worker::Worker;
-use slotward_node_base::platform::stream::Stream;
 use slotward_node_base::platform::{clock, serial_time};
 use slotward_node_base::services::acl::Account;
 use slotward_node_base::services::clients::Client;
@@ -77,9 +77,9 @@ pub(super) async fn benchmark(call: &mut NodeCall<'_>) -> CommandResult {
         pipeline,
         keys: keys as u64,
         duration: Duration::from_millis(milliseconds as u64),
-        db: call.conn.db,
-        account: call.conn.account.clone(),
-        caller: call.conn.client.clone(),
+        db: call.caller.db,
+        account: call.caller.account.clone(),
+        caller: call.caller.client.clone(),
     });
     let start = |index| {
         let (workload, (sender, receiver)) = (workload.clone(), oneshot::channel());
@@ -132,13 +132,10 @@ fn encode_pipeline(call: &NodeCall<'_>, argv: Args<'_>) -> Result<Vec<u8>, CmdEr
 /// Returns `None` if the node stops serving the workload's connection.
 async fn measure(worker: &Rc<Worker>, workload: &Workload) -> Option<Measurement> {
     let node = &worker.node;
-    // Replies are built and then discarded, so nothing is written to this socket.
-    let (socket, _peer) = tokio::net::UnixStream::pair().ok()?;
-    let mut stream = Stream::Unix(socket);
     let mut pipeline = workload.pipeline.clone();
-    let mut conn = Conn::new(Client::unlisted(), workload.account.clone(), Waker::noop().clone());
-    conn.db = workload.db;
-    conn.reply_mode = ReplyMode::Off;
+    let mut conn = Conn::local(Caller::new(Client::unlisted(), workload.account.clone()));
+    conn.caller.db = workload.db;
+    conn.caller.reply_mode = ReplyMode::Off;
     let mut measured = Measurement::default();
     let errors_before = worker.stats.errors.get();
     let deadline = Instant::now() + workload.duration;
@@ -158,17 +155,15 @@ async fn measure(worker: &Rc<Worker>, workload: &Workload) -> Option<Measurement
             let mut batch = Batch::new(worker, &mut conn, &mut scratch, Admission::new(node));
             batch.apply_conn_options();
             batch.scratch.effects.set_event_mask(batch.admission.live.data.notify);
-            batch.run(&mut stream, &mut pipeline, &mut CommandDecoder::default()).await.ok()?;
-            conn.pending_replies = None;
+            batch.run(&mut pipeline, &mut CommandDecoder::default()).await.ok()?;
+            batch.flush().await.ok()?;
             measured.commands += PREFETCH_GROUP as u64;
         }
         node.replication.wake();
         if node.persistence.aof.holds_replies(node.replication.offset()) {
-            node.persistence.aof.wait_until_released(worker, conn.last_write).await.ok()?;
+            node.persistence.aof.wait_until_released(worker, conn.caller.last_write).await.ok()?;
         }
-        if conn.throttle.is_due {
-            backpressure::wait(worker, &mut conn).await;
-        }
+        Point::AfterBatch.wait(worker, None, &mut conn).await.ok()?;
         let yielded_at = clock::thread_cpu_time();
         tokio::task::yield_now().await;
         measured.other_tasks += clock::thread_cpu_time() - yielded_at;

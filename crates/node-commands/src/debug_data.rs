@@ -161,7 +161,7 @@ pub(super) async fn populate(call: &mut NodeCall<'_>) -> CommandResult {
     if count < 0 || size.is_some_and(|size| size as u64 > call.live.settings.proto_max_bulk_len) {
         return Err(out_of_range());
     }
-    let db = call.conn.db;
+    let db = call.caller.db;
     for number in 0..count {
         let name = [&prefix, format!(":{number}").as_bytes()].concat();
         let mut value = format!("value:{number}").into_bytes();

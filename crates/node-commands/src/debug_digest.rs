@@ -41,7 +41,7 @@ pub(super) async fn data_set(call: &mut NodeCall<'_>) -> CommandResult {
 
 pub(super) async fn values(call: &mut NodeCall<'_>) -> CommandResult {
     let scope = call.node.digest_scope();
-    let db = call.conn.db;
+    let db = call.caller.db;
     let mut digests = Vec::new();
     for name in call.argv.from(2).iter() {
         call.try_prefetch_keys(once(name)).await?;

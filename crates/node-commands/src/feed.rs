@@ -26,8 +26,8 @@ pub(crate) fn feed(call: &mut NodeCall<'_>) -> CommandResult {
     let feed = call.node.pubsub.feeds.open(bytes_max);
     call.reply.integer(feed.id.get() as i64);
     let mut sender = Sender { node: call.node.clone(), feed, interests: BTreeSet::new() };
-    call.conn.client.set_flag(mark::PROXY_LINK, true);
-    call.conn.takeover = Some(Box::new(move |connection: Rc<DetachedConnection>| {
+    call.caller.client.set_flag(mark::PROXY_LINK, true);
+    call.session.takeover = Some(Box::new(move |connection: Rc<DetachedConnection>| {
         Box::pin(async move {
             let feed = sender.feed.clone();
             let error = tokio::select! {

@@ -138,7 +138,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
 ];
 
 fn dbsize(call: &mut NodeCall<'_>) -> CommandResult {
-    call.reply.integer(call.node.keyspace.dbsize(call.conn.db) as i64);
+    call.reply.integer(call.node.keyspace.dbsize(call.caller.db) as i64);
     Ok(())
 }
 
@@ -156,7 +156,7 @@ fn keys<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
     Box::pin(async move {
         let pattern = call.argv.get(1).unwrap_or_default();
         slotward_types::check_glob(pattern)?;
-        let db = call.conn.db;
+        let db = call.caller.db;
         let array_header = call.reply.deferred_array();
         let mut count = 0;
         let mut next = Some(Slot::ZERO);
@@ -192,8 +192,8 @@ fn keys<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
 /// caller is inside the barrier.
 fn random_slot(call: &NodeCall<'_>) -> Option<(Slot, u64)> {
     let [first, random] = [(); 2].map(|()| call.worker.random.borrow_mut().next_u64());
-    let start = call.node.keyspace.random_slot(call.conn.db, call.now, first)?;
-    let next = |from| next_visible_slot(call.node, call.conn.db, from);
+    let start = call.node.keyspace.random_slot(call.caller.db, call.now, first)?;
+    let next = |from| next_visible_slot(call.node, call.caller.db, from);
     Some((next(start).or_else(|| next(Slot::ZERO))?, random))
 }
 
@@ -211,7 +211,7 @@ fn try_randomkey(call: &mut NodeCall<'_>) -> Option<CommandResult> {
         return Some(Ok(()));
     };
     let keyspace = call.node.keyspace;
-    let db = call.conn.db;
+    let db = call.caller.db;
     if keyspace.is_due(slot, call.now) {
         return None;
     }
@@ -225,7 +225,7 @@ fn try_randomkey(call: &mut NodeCall<'_>) -> Option<CommandResult> {
 
 fn randomkey<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
     Box::pin(async move {
-        let db = call.conn.db;
+        let db = call.caller.db;
         // Retry if the slot holds only expired keys.
         for _ in 0..100 {
             let Some((slot, random)) = random_slot_async(call) else { break };
@@ -250,7 +250,7 @@ fn randomkey<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
 /// Searches for a key that has not expired, from a random slot on.
 async fn first_live_key(call: &mut NodeCall<'_>) -> Option<Vec<u8>> {
     const BUCKETS_PER_LOCK: usize = 128;
-    let (keyspace, db, (first, _)) = (call.node.keyspace, call.conn.db, random_slot_async(call)?);
+    let (keyspace, db, (first, _)) = (call.node.keyspace, call.caller.db, random_slot_async(call)?);
     for slot in Slot::all().skip(first.index()).chain(Slot::all().take(first.index())) {
         let mut cursor = 0;
         let mut found = None;
@@ -312,7 +312,7 @@ fn flushall(call: &mut NodeCall<'_>) -> CommandResult {
 }
 
 fn flushdb(call: &mut NodeCall<'_>) -> CommandResult {
-    let db = call.conn.db;
+    let db = call.caller.db;
     flush(call, DbSet::One(db))
 }
 

@@ -25,15 +25,15 @@ pub(crate) const MEMBER: NodeCommand = NodeCommand::new(
 );
 
 async fn member(call: &mut NodeCall<'_>) -> CommandResult {
-    let Some(account) = call.conn.account.clone() else {
+    let Some(account) = call.caller.account.clone() else {
         return Err(CmdError::text("NOAUTH Authentication required."));
     };
-    let challenge = login_challenge(call.conn.client.id);
+    let challenge = login_challenge(call.caller.client.id);
     match call.argv.len() {
         2 => call.reply.bulk(&challenge),
         4 => {
             let granted = grant(call, account, &challenge).await?;
-            call.conn.set_account(Some(granted));
+            call.caller.set_account(Some(granted));
             call.reply.ok();
         }
         _ => return Err(CmdError::Syntax),

@@ -49,7 +49,7 @@ pub(super) fn applying(call: &mut NodeCall<'_>) -> CommandResult {
     check_context(call)?;
     let event = ClusterEvent {
         at_ms: clock::unix_now().0.unsigned_abs(),
-        by: Some(call.conn.client.user_and_address()),
+        by: Some(call.caller.client.user_and_address()),
         ..ClusterEvent::new(EventKind::Apply, call.text(2).replace(char::is_control, " "))
     };
     control::propose(
@@ -72,7 +72,7 @@ fn check_context(call: &NodeCall<'_>) -> CommandResult {
 
 async fn change(call: &mut NodeCall<'_>, change: ClusterChange) -> CommandResult {
     check_context(call)?;
-    let client = call.conn.client.clone();
+    let client = call.caller.client.clone();
     change_cluster(call.node, &client, change).await?;
     call.reply.ok();
     Ok(())

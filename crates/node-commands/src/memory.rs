@@ -91,7 +91,7 @@ fn usage<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
         }
         let bytes = call.arg(2).to_vec();
         let key = call.node.keyspace.key(&bytes);
-        let db = call.conn.db;
+        let db = call.caller.db;
         let info = call
             .in_slot(key.slot, db, |view, _| {
                 view.allow_hidden_members();

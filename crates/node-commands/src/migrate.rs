@@ -159,7 +159,7 @@ fn migrate<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
 pub(super) fn fence(call: &mut NodeCall<'_>) -> Result<(), CmdError> {
     let source = call.text(2).parse().map_err(|_| CmdError::text("ERR invalid node id"))?;
     let number = |index| u64::try_from(call.int(index)?).map_err(|_| CmdError::NotAnInteger);
-    call.conn.fence =
+    call.session.fence =
         Some(Box::new(Token { source, epoch: Epoch(number(3)?), attempt: number(4)? }));
     call.reply.ok();
     Ok(())

@@ -278,8 +278,8 @@ fn monitor(call: &mut NodeCall<'_>) -> CommandResult {
     if call.effects.is_scripted() || call.locked.is_some() {
         return Err(CmdError::text("ERR MONITOR isn't allowed for DENY BLOCKING client"));
     }
-    call.node.observe.add_monitor(&call.conn.client);
-    call.conn.receives_pushes = true;
+    call.node.observe.add_monitor(&call.caller.client);
+    call.session.receives_pushes = true;
     call.reply.ok();
     Ok(())
 }

@@ -26,11 +26,11 @@ pub(crate) fn act_as(call: &mut NodeCall<'_>) -> CommandResult {
         }
         _ => return Err(CmdError::Syntax),
     };
-    if call.conn.client.is_forwarded() {
+    if call.caller.client.is_forwarded() {
         return Err(CmdError::text("ERR This connection is already forwarded"));
     }
     // The connection carries an application's commands from here on.
-    if !call.conn.leave_reserve(call.node) {
+    if !call.session.leave_reserve(call.node) {
         return Err(CmdError::text(MAX_CLIENTS));
     }
     // A relayed client is logging in with its certificate, which a disabled user cannot do. The
@@ -41,16 +41,19 @@ pub(crate) fn act_as(call: &mut NodeCall<'_>) -> CommandResult {
     let account = call.account_to_act_as(if is_refused_login { b"" } else { &argv[2] })?;
     match (link, endpoint) {
         (Some((acks, staleness)), _) => {
-            let conn = &mut *call.conn;
-            conn.set_write_acks(call.node, acks);
-            conn.staleness_max = (staleness > 0).then_some(Millis(staleness));
-            conn.readonly = endpoint == Some(Endpoint::Reader);
-            conn.client.set_flag(mark::READER, conn.readonly);
-            conn.client.set_flag(mark::PROXY_LINK, true);
-            conn.proxy = Some(Box::new(ProxyState::Owner(SegmentState::default())));
+            call.caller.set_write_acks(call.node, acks);
+            call.caller.staleness_max = (staleness > 0).then_some(Millis(staleness));
+            call.caller.readonly = endpoint == Some(Endpoint::Reader);
+            call.caller.client.set_flag(mark::READER, call.caller.readonly);
+            call.caller.client.set_flag(mark::PROXY_LINK, true);
+            call.session.proxy = Some(Box::new(ProxyState::Owner(SegmentState::default())));
         }
         (None, Some(endpoint))
-            if !slotward_node::proxy::relay::try_serve(call.node, &call.conn.client, endpoint) =>
+            if !slotward_node::proxy::relay::try_serve(
+                call.node,
+                &call.caller.client,
+                endpoint,
+            ) =>
         {
             return Err(CmdError::text(
                 "MASTERDOWN The node is not ready to serve as this endpoint",
@@ -58,8 +61,8 @@ pub(crate) fn act_as(call: &mut NodeCall<'_>) -> CommandResult {
         }
         (None, _) => {}
     }
-    call.conn.client.set_forwarded_for(address);
-    call.conn.set_account(account);
+    call.caller.client.set_forwarded_for(address);
+    call.caller.set_account(account);
     call.reply.ok();
     Ok(())
 }

@@ -7,14 +7,13 @@ use slotward_commands::{
     Access, AccessScope, Arg, BeginSearch, Channels, CmdError, Command, FindKeys, Flags, Group,
     KeySpec,
 };
-use slotward_keyspace::DbIndex;
 use slotward_node::cluster;
 use slotward_node::execution::call::{CommandResult, Handler, NodeCall, NodeCommand};
 use slotward_node::proxy::feeds;
 use slotward_node_base::services::clients::mark;
 use slotward_node_base::services::pubsub::Scope;
 use slotward_proxy::is_notification_channel;
-use slotward_resp::{OwnedArgs, encoded_len};
+use slotward_resp::encoded_len;
 use slotward_types::{glob_match, slot_of};
 
 use crate::{ANYTIME, cluster_pubsub, container, help, row};
@@ -260,7 +259,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
 /// Writes a confirmation with the connection's subscription count. Shard channels are counted
 /// separately.
 fn confirm(call: &mut NodeCall<'_>, kind: &[u8], scope: Scope, name: Option<&[u8]>) {
-    let mailbox = &call.conn.mailbox;
+    let mailbox = &call.session.mailbox();
     let count = match scope {
         Scope::Shard => mailbox.subscription_count(scope),
         _ => {
@@ -268,7 +267,7 @@ fn confirm(call: &mut NodeCall<'_>, kind: &[u8], scope: Scope, name: Option<&[u8
         }
     };
     // A push is not a reply, so it is sent even with `CLIENT REPLY OFF`.
-    call.conn.is_push_reply = true;
+    call.output.is_push_reply = true;
     call.reply.push(3);
     call.reply.bulk(kind);
     call.reply.bulk_or_null(name);
@@ -281,7 +280,7 @@ fn add_subscriptions(call: &mut NodeCall<'_>, scope: Scope) -> CommandResult {
         argv.from(1).iter().try_for_each(slotward_types::check_glob)?;
     }
     for name in argv.from(1).iter() {
-        call.conn.subscribe(call.worker, scope, name);
+        call.session.subscribe(call.worker, scope, name);
         confirm(call, scope.subscribe_kind(), scope, Some(name));
     }
     Ok(())
@@ -291,13 +290,13 @@ fn remove_subscriptions(call: &mut NodeCall<'_>, scope: Scope) -> CommandResult 
     let argv = call.argv;
     let mut names: Vec<Arc<[u8]>> = argv.from(1).iter().map(Arc::from).collect();
     if argv.len() == 1 {
-        names = call.conn.mailbox.names(scope);
+        names = call.session.mailbox().names(scope);
         if names.is_empty() {
             confirm(call, scope.unsubscribe_kind(), scope, None);
         }
     }
     for name in names {
-        call.conn.unsubscribe(call.worker, scope, &name);
+        call.session.unsubscribe(call.worker, scope, &name);
         confirm(call, scope.unsubscribe_kind(), scope, Some(&name));
     }
     Ok(())
@@ -305,10 +304,10 @@ fn remove_subscriptions(call: &mut NodeCall<'_>, scope: Scope) -> CommandResult 
 
 /// The names that are new to the connection, and need the notifications of other nodes.
 fn cluster_wide_names<'a>(call: &NodeCall<'a>, scope: Scope) -> Vec<&'a [u8]> {
-    let conn = &*call.conn;
+    let session = &*call.session;
     let names = call.argv.from(1).iter();
-    let names = names.filter(|name| conn.cluster_interest(call.node, scope, name).is_some());
-    names.filter(|name| !conn.mailbox.has_subscribed(scope, name)).collect()
+    let names = names.filter(|name| session.cluster_interest(call.node, scope, name).is_some());
+    names.filter(|name| !session.mailbox().has_subscribed(scope, name)).collect()
 }
 
 /// Subscribes, unless that must wait for other nodes.
@@ -319,7 +318,7 @@ fn try_subscribe(call: &mut NodeCall<'_>, scope: Scope) -> Option<CommandResult>
 /// Confirms the subscriptions once the other nodes know of them, so that no later event is missed.
 async fn subscribe(call: &mut NodeCall<'_>, scope: Scope) -> CommandResult {
     let names = cluster_wide_names(call, scope);
-    let before = call.conn.mailbox.names(scope);
+    let before = call.session.mailbox().names(scope);
     add_subscriptions(call, scope)?;
     // A transaction cannot wait.
     if names.is_empty() || call.locked.is_some() {
@@ -330,8 +329,8 @@ async fn subscribe(call: &mut NodeCall<'_>, scope: Scope) -> CommandResult {
     let Some(refusal) = feeds::ping(call.node, None).await.filter(|_| needs_feeds) else {
         return Ok(());
     };
-    for name in call.conn.mailbox.names(scope).iter().filter(|name| !before.contains(name)) {
-        call.conn.unsubscribe(call.worker, scope, name);
+    for name in call.session.mailbox().names(scope).iter().filter(|name| !before.contains(name)) {
+        call.session.unsubscribe(call.worker, scope, name);
     }
     Err(CmdError::Other(format!("ERR {refusal}").into()))
 }
@@ -355,18 +354,18 @@ fn sunsubscribe(call: &mut NodeCall<'_>) -> CommandResult {
 fn send(call: &mut NodeCall<'_>, scope: Scope) -> CommandResult {
     let node = call.node;
     let argv = call.argv;
-    let db = call.conn.db;
+    let db = call.caller.db;
     let channel = &argv[1];
     let text = &argv[2];
     let is_cluster = call.live.settings.cluster_enabled;
-    let is_replayed = call.conn.client.has_flag(mark::MASTER);
+    let is_replayed = call.caller.client.has_flag(mark::MASTER);
     // The AOF holds the messages that were sent to replicas. Subscribers have had them already.
     if is_replayed && node.persistence.loading.is_active() {
         call.reply.integer(0);
         return Ok(());
     }
-    let conn = &mut *call.conn;
-    conn.has_published = true;
+    let NodeCall { caller, unit, output, .. } = call;
+    output.has_published = true;
     // Append under the channel's lock, so that log order matches channel order: replicas publish
     // the message to their own subscribers. In a cluster, replicas receive it over the pub/sub
     // links instead.
@@ -379,28 +378,19 @@ fn send(call: &mut NodeCall<'_>, scope: Scope) -> CommandResult {
             cluster::pubsub::send(node, scope, channel, text);
         } else if node.replication.is_propagating() {
             let original = node.commands.with_original_name(argv);
-            propagate(conn, node, db, original.unwrap_or_else(|| argv.into()));
+            let command = original.unwrap_or_else(|| argv.into());
+            // A message need not be durable, but it takes room in the log.
+            output.has_written |= node.persistence.aof.is_far_behind(node.replication.offset());
+            if let Some(buffered) = &mut unit.pending_effects {
+                buffered.push((db, command));
+            } else {
+                let commands = [(db, command.as_args())];
+                caller.last_write = node.replication.append(Some(slot_of(channel)), &commands);
+            }
         }
     });
     call.reply.integer(receivers as i64);
     Ok(())
-}
-
-fn propagate(
-    conn: &mut slotward_node::execution::conn::Conn,
-    node: &slotward_node::Node,
-    db: DbIndex,
-    command: OwnedArgs,
-) {
-    // A message need not be durable, but it takes room in the log.
-    conn.has_written |= node.persistence.aof.is_far_behind(node.replication.offset());
-    if let Some(buffered) = &mut conn.pending_effects {
-        buffered.push((db, command));
-        return;
-    }
-    let command = command.as_args();
-    let slot = slot_of(&command[1]);
-    conn.last_write = node.replication.append(Some(slot), &[(db, command)]);
 }
 
 fn publish(call: &mut NodeCall<'_>) -> CommandResult {
@@ -417,7 +407,7 @@ pub(crate) fn relay(call: &mut NodeCall<'_>, scope: Scope) -> CommandResult {
     let text = &call.argv[3];
     call.node.pubsub.links.on_received(encoded_len(call.argv));
     let receivers = call.node.pubsub.publish(scope, channel, text, || ());
-    call.conn.has_published = true;
+    call.output.has_published = true;
     call.reply.integer(receivers as i64);
     Ok(())
 }

@@ -44,7 +44,7 @@ pub(super) fn takeover<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
             3 if call.arg(2).eq_ignore_ascii_case(b"ACCEPT-SPLIT-BRAIN") => true,
             _ => return Err(CmdError::Syntax),
         };
-        let client = call.conn.client.clone();
+        let client = call.caller.client.clone();
         change_cluster(
             call.node,
             &client,

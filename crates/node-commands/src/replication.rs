@@ -8,8 +8,9 @@ use slotward_commands::{
 use slotward_node::execution::call::{
     CommandResult, Handler, HandlerFuture, NodeCall, NodeCommand,
 };
-use slotward_node::execution::conn::{DetachedConnection, ReplicaOf};
+use slotward_node::execution::conn::DetachedConnection;
 use slotward_node::execution::replicaof::become_master;
+use slotward_node::execution::unit::ReplicaOf;
 use slotward_node::execution::wait_acks;
 use slotward_node::replication::session::{self, SyncRequest};
 use slotward_node::replication::{handover, role};
@@ -179,7 +180,7 @@ fn replicaof<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
             // Defer the role change: stopping the old link may need the transaction's locks.
             let is_replica = matches!(target, ReplicaOf::Master(..));
             call.node.replication.announce_replica(is_replica);
-            call.conn.deferred_replicaof = Some(target);
+            call.unit.deferred_replicaof = Some(target);
             call.reply.ok();
             return Ok(());
         }
@@ -202,7 +203,7 @@ fn replicaof<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
 
 fn replconf(call: &mut NodeCall<'_>) -> CommandResult {
     let identity = *call.node.replication.identity.lock();
-    let peer = call.conn.replconf.get_or_insert_default();
+    let peer = call.session.replconf.get_or_insert_default();
     match peer.on_replconf(call.argv.from(1), identity.as_ref()) {
         Replconf::Reply(line) => {
             match line.strip_prefix('-') {
@@ -219,7 +220,7 @@ fn replconf(call: &mut NodeCall<'_>) -> CommandResult {
 fn psync<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
     Box::pin(async move {
         let resume = parse_psync(call.arg(1), call.arg(2)).map_err(|error| {
-            let client = call.conn.client.address();
+            let client = call.caller.client.address();
             tracing::warn!("Replica {client} asks for synchronization but with a wrong offset");
             CmdError::Other(error.trim_start_matches('-').to_owned().into())
         })?;
@@ -237,7 +238,7 @@ fn psync<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
                 return Err(CmdError::text("ERR PSYNC FAILOVER replid must match my replid."));
             }
             // A master that is refused takes its role back, so this must precede the promotion.
-            let peer = call.conn.replconf.as_deref().cloned().unwrap_or_default();
+            let peer = call.session.replconf.as_deref().cloned().unwrap_or_default();
             slotward_node::replication::refusal::check(&node, &peer)
                 .map_err(|refusal| CmdError::Other(refusal.to_string().into()))?;
             tracing::info!("the master hands its role over");
@@ -259,16 +260,16 @@ fn start_replica_link(call: &mut NodeCall<'_>, request: SyncRequest) -> CommandR
     if has_no_role && node.keyspace.total_keys() == 0 {
         return Err(CmdError::text("NOMASTERLINK This node is empty, and waits for its sentinels"));
     }
-    if let Some(peer) = call.conn.replconf.as_ref().filter(|peer| peer.is_unencrypted)
+    if let Some(peer) = call.session.replconf.as_ref().filter(|peer| peer.is_unencrypted)
         && slotward_encryption::key_store().is_enabled()
     {
         tracing::warn!(
-            replica = %call.conn.client.address(),
+            replica = %call.caller.client.address(),
             port = peer.listening_port,
             "a replica does not encrypt its files, but this node does: set encryption-key-file on it"
         );
     }
-    call.conn.takeover = Some(Box::new(move |detached: Rc<DetachedConnection>| {
+    call.session.takeover = Some(Box::new(move |detached: Rc<DetachedConnection>| {
         Box::pin(session::serve(detached, request))
     }));
     Ok(())

@@ -146,7 +146,7 @@ pub(super) async fn scan_slot(
     found: &mut ScanResults,
     may_read: impl Fn(&NodeCall<'_>) -> bool,
 ) -> Option<u64> {
-    let db: DbIndex = call.conn.db;
+    let db: DbIndex = call.caller.db;
     // Check ownership and scan under a single lock acquisition.
     call.in_slot(slot, db, |view, call| {
         if !may_read(call) {
@@ -195,13 +195,13 @@ fn next_slot(slot: Slot) -> Option<Slot> {
 /// The first slot with keys at or after `from`. A script keeps the slots on the way locked, so that a
 /// key cannot be renamed into one that it has passed.
 async fn skip_empty_slots(call: &mut NodeCall<'_>, from: Slot) -> Option<Slot> {
-    let mut used_slot = next_visible_slot(call.node, call.conn.db, from);
+    let mut used_slot = next_visible_slot(call.node, call.caller.db, from);
     while call.locked.is_some() {
         let last = used_slot.map_or(Slot::COUNT - 1, Slot::get);
         let passed = (from.get()..=last).filter_map(|number| Slot::new(number.into()).ok());
         call.extend_locks(passed).await;
         // Another client may have changed one of them before it was locked.
-        let confirmed = next_visible_slot(call.node, call.conn.db, from);
+        let confirmed = next_visible_slot(call.node, call.caller.db, from);
         if std::mem::replace(&mut used_slot, confirmed) == confirmed {
             break;
         }
@@ -308,7 +308,7 @@ fn is_served(call: &NodeCall<'_>, slot: Slot) -> bool {
     let full_coverage = call.live.settings.cluster_require_full_coverage;
     let map = call.node.cluster.slot_map.load();
     let replica_reads =
-        call.conn.readonly && !call.node.cluster.moves.replica_slots.has_left(&map, slot);
+        call.caller.readonly && !call.node.cluster.moves.replica_slots.has_left(&map, slot);
     map.route(slot, replica_reads, full_coverage) == Route::Serve
 }
 
@@ -381,7 +381,7 @@ fn clusterscan<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
 
 /// The first slot at or after `from` that has local keys or is served by another node.
 fn next_relevant_slot(call: &NodeCall<'_>, from: Slot) -> Option<Slot> {
-    let used_slot = call.node.keyspace.next_used_slot(call.conn.db, from);
+    let used_slot = call.node.keyspace.next_used_slot(call.caller.db, from);
     let mut slot = Some(from);
     while let Some(at) = slot {
         if used_slot == Some(at) || !is_served(call, at) {

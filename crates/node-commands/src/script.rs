@@ -433,7 +433,7 @@ fn install_functions(call: &mut NodeCall<'_>, functions: Functions) -> CommandRe
     let payload = dump_functions(functions.sources(), true);
     let version = functions.cluster_version;
     let kind = SharedStateKind::Functions;
-    call.conn.cluster_change = Some(Box::new(ClusterChange::SetCommon { kind, version, payload }));
+    call.unit.cluster_change = Some(Box::new(ClusterChange::SetCommon { kind, version, payload }));
     Ok(())
 }
 

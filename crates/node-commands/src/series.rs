@@ -113,12 +113,12 @@ fn search<'a>(call: &'a mut NodeCall<'_>, kind: SeriesQueryKind) -> HandlerFutur
         let mut found = query_all(call, &query, argv.as_args()).await?;
         let SeriesQuery(search) = query;
         let may_read =
-            |series: &SeriesMatch| call.allows(call.conn.db, IndirectAccess::Read(series.key()));
+            |series: &SeriesMatch| call.allows(call.caller.db, IndirectAccess::Read(series.key()));
         if search.skips_denied_series() {
             found.retain(may_read);
         } else if !found
             .iter()
-            .all(|series| call.check_access(call.conn.db, IndirectAccess::Read(series.key())))
+            .all(|series| call.check_access(call.caller.db, IndirectAccess::Read(series.key())))
         {
             return Err(CmdError::text("NOPERM No permissions to access a key"));
         }
@@ -145,7 +145,7 @@ impl ShardQuery for SeriesQuery {
     ) -> Result<ShardReply<SeriesMatch>, CmdError> {
         let node = call.node.clone();
         let served_before = served_subset(&node, slots);
-        let keys = node.keyspace.find_series(call.conn.db, self.0.matchers());
+        let keys = node.keyspace.find_series(call.caller.db, self.0.matchers());
         // A slot served both before and after the index lookup was served during it.
         let mut slots = served_subset(&node, &served_before);
         let mut keys: Vec<(Slot, Arc<[u8]>)> =
@@ -197,7 +197,7 @@ async fn read_slot(
     bytes_left: &mut usize,
 ) -> Option<Vec<SeriesMatch>> {
     let slot = keys[0].0;
-    let db = call.conn.db;
+    let db = call.caller.db;
     let mut latest = BTreeMap::new();
     if search.needs_latest() {
         let sources: Vec<(&[u8], Box<[u8]>)> = call

@@ -185,9 +185,9 @@ fn reply_info(call: &mut NodeCall<'_>, totals: Option<&[KeyCounts]>) -> CommandR
     // Allocate before sampling memory usage, so that consecutive calls report the same value.
     call.reply.buffer_mut().reserve(REPLY_BYTES);
     let sections = requested_sections(call);
-    let port = if call.conn.is_proxy_client() {
+    let port = if call.session.is_proxy_client() {
         info::PortKind::ClusterProxy(totals)
-    } else if call.conn.client.has_any_flag(mark::MASTER_ONLY | mark::READER) {
+    } else if call.caller.client.has_any_flag(mark::MASTER_ONLY | mark::READER) {
         info::PortKind::GroupProxy
     } else {
         info::PortKind::Direct
@@ -201,7 +201,7 @@ fn time(call: &mut NodeCall<'_>) -> CommandResult {
     let mut micros = clock::unix_micros();
     if call.effects.is_scripted() {
         // As in Redis, time is frozen until the script counts as busy.
-        let first = *call.conn.script_micros.get_or_insert(micros);
+        let first = *call.unit.script_micros.get_or_insert(micros);
         if micros.abs_diff(first) / 1000 <= call.live.settings.busy_reply_threshold {
             micros = first;
         }
@@ -250,7 +250,7 @@ fn shutdown<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
         }
         tracing::warn!("User requested shutdown...");
         audit::audit_before_run(call);
-        if let Some(connection) = call.conn.client.dup_socket() {
+        if let Some(connection) = call.caller.client.dup_socket() {
             call.node.process.shutdown.keep_open(connection);
         }
         call.node.process.shutdown.request(request);

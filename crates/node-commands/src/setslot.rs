@@ -28,7 +28,7 @@ pub(super) fn setslot<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
         require_cluster_mode(call)?;
         let node = call.node.clone();
         let slot = slot(call, 2)?;
-        let client = Arc::clone(&call.conn.client);
+        let client = Arc::clone(&call.caller.client);
         let action = call.text(3).to_ascii_uppercase();
         // Valkey's timeout is for its replicas. Here the sentinels store the change.
         let argc = call.argv.len();

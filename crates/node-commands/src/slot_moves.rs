@@ -87,7 +87,7 @@ pub(super) fn migrateslots<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> 
             at = node_arg + 2;
         }
         for (slots, to) in moves {
-            begin_move(call.node, &call.conn.client, slots, to).await?;
+            begin_move(call.node, &call.caller.client, slots, to).await?;
         }
         call.reply.ok();
         Ok(())
@@ -111,7 +111,7 @@ pub(super) fn cancelslotmigrations<'a>(call: &'a mut NodeCall<'_>) -> HandlerFut
     Box::pin(async move {
         super::cluster::check_no_slot_locks(call)?;
         require_cluster_mode(call)?;
-        cancel(call.node, &call.conn.client, |report| report.is_outgoing).await;
+        cancel(call.node, &call.caller.client, |report| report.is_outgoing).await;
         call.reply.ok();
         Ok(())
     })
@@ -194,7 +194,7 @@ pub(super) fn migration<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
                     .is_none_or(|requested_id| *requested_id == move_name(report.id))
         };
         if call.is_word(2, "CANCEL") {
-            let count = cancel(call.node, &call.conn.client, is_selected).await;
+            let count = cancel(call.node, &call.caller.client, is_selected).await;
             call.reply.integer(count as i64);
         } else if call.is_word(2, "STATUS") {
             call.effects.set_query_only();
@@ -213,7 +213,7 @@ async fn import(call: &mut NodeCall<'_>) -> CommandResult {
     let slots = parse_ranges(call, 3, call.argv.len())?;
     let me =
         call.node.cluster.slot_map.load().me().ok_or(CmdError::text(known_error::NO_ID_YET))?;
-    begin_move(call.node, &call.conn.client, slots.clone(), me).await?;
+    begin_move(call.node, &call.caller.client, slots.clone(), me).await?;
     let map = call.node.cluster.slot_map.load();
     let running = &map.topology().moves.running;
     let slot_move = running.iter().rev().find(|(_, slot_move)| slot_move.slots == slots);

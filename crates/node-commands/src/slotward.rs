@@ -429,7 +429,8 @@ fn takeslots(call: &mut NodeCall<'_>) -> CommandResult {
     };
     let source = parsed().ok_or(CmdError::Syntax)?;
     call.reply.ok();
-    call.conn.takeover = Some(Box::new(move |detached| Box::pin(moves::serve(detached, source))));
+    call.session.takeover =
+        Some(Box::new(move |detached| Box::pin(moves::serve(detached, source))));
     Ok(())
 }
 
@@ -585,13 +586,13 @@ fn settings<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
         } else if call.argv.len() > 2 && call.locked.is_some() {
             return Err(CmdError::text("ERR Shared settings cannot be changed in transactions"));
         } else if call.is_word(2, "set") && args.len() >= 2 && args.len().is_multiple_of(2) {
-            shared::change(call.node, call.conn.client.user_and_address(), |settings| {
+            shared::change(call.node, call.caller.client.user_and_address(), |settings| {
                 let mut pairs = args.as_chunks::<2>().0.iter();
                 pairs.try_for_each(|pair| settings.set(&pair[0], &pair[1])).map_err(to_error)
             })
             .await?;
         } else if call.is_word(2, "unset") && !args.is_empty() {
-            shared::change(call.node, call.conn.client.user_and_address(), |settings| {
+            shared::change(call.node, call.caller.client.user_and_address(), |settings| {
                 args.iter().try_for_each(|name| settings.unset(name)).map_err(to_error)
             })
             .await?;

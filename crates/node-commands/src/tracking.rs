@@ -3,9 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use slotward_commands::{CmdError, TrackingInfo, TrackingOptions, check_caching};
-use slotward_node::Node;
 use slotward_node::execution::call::{CommandResult, NodeCall};
-use slotward_node::execution::conn::Conn;
 use slotward_node::execution::tracking::TRACKING_FLAGS;
 use slotward_node::proxy::feeds;
 use slotward_node_base::services::clients::mark;
@@ -14,7 +12,7 @@ use slotward_node_base::services::tracking::{Caching, OptMode};
 /// Returns the ID of the client that `REDIRECT` names.
 fn redirect_target(call: &NodeCall<'_>, id: i64) -> Result<Option<u64>, CmdError> {
     // The ID may be that of another client here, and the client's cache would go stale.
-    if call.conn.client.has_flag(mark::READER) && !call.node.is_cluster() {
+    if call.caller.client.has_flag(mark::READER) && !call.node.is_cluster() {
         return Err(CmdError::text(
             "ERR Connections to proxy-read-port may reach different replicas, so REDIRECT \
              cannot find its client. Use RESP3 without REDIRECT, or use proxy-port",
@@ -25,12 +23,12 @@ fn redirect_target(call: &NodeCall<'_>, id: i64) -> Result<Option<u64>, CmdError
 }
 
 /// The connection's options, if it is tracking.
-fn current_options(conn: &Conn) -> Option<TrackingOptions> {
-    let state = conn.tracking.as_deref()?;
+fn current_options(call: &NodeCall<'_>) -> Option<TrackingOptions> {
+    let state = call.session.tracking.as_deref()?;
     Some(TrackingOptions {
-        redirect: conn.client.redirect_id.load(Ordering::Relaxed),
-        broadcast: conn.client.has_flag(mark::BROADCAST),
-        no_loop: conn.client.has_flag(mark::NO_LOOP),
+        redirect: call.caller.client.redirect_id.load(Ordering::Relaxed),
+        broadcast: call.caller.client.has_flag(mark::BROADCAST),
+        no_loop: call.caller.client.has_flag(mark::NO_LOOP),
         opt_in: state.opt_mode == Some(OptMode::In),
         opt_out: state.opt_mode == Some(OptMode::Out),
         prefixes: state.prefixes.iter().cloned().collect(),
@@ -39,7 +37,7 @@ fn current_options(conn: &Conn) -> Option<TrackingOptions> {
 
 /// Whether the command must wait until the other nodes know of the client.
 fn involves_other_nodes(call: &NodeCall<'_>) -> bool {
-    call.conn.is_proxy_client() && call.is_word(2, "ON")
+    call.session.is_proxy_client() && call.is_word(2, "ON")
 }
 
 /// `CLIENT TRACKING`, unless it must wait.
@@ -57,11 +55,11 @@ pub(crate) async fn tracking(call: &mut NodeCall<'_>) -> CommandResult {
             "ERR CLIENT TRACKING ON involves all shards, so a transaction cannot run it on a cluster's proxy port",
         ));
     }
-    let was_on = call.conn.tracking.is_some();
+    let was_on = call.session.tracking.is_some();
     switch(call)?;
     match feeds::ping(call.node, None).await {
         Some(refusal) if !was_on => {
-            call.conn.disable_tracking(call.node);
+            call.session.disable_tracking(call.node);
             Err(CmdError::Other(format!("ERR {refusal}").into()))
         }
         _ => Ok(()),
@@ -71,10 +69,10 @@ pub(crate) async fn tracking(call: &mut NodeCall<'_>) -> CommandResult {
 fn switch(call: &mut NodeCall<'_>) -> CommandResult {
     let options = TrackingOptions::parse(call.argv.from(3), |id| redirect_target(call, id))?;
     if call.is_word(2, "ON") {
-        options.check(current_options(call.conn).as_ref())?;
-        enable_tracking(call.conn, call.node, options);
+        options.check(current_options(call).as_ref())?;
+        enable_tracking(call, options);
     } else if call.is_word(2, "OFF") {
-        call.conn.disable_tracking(call.node);
+        call.session.disable_tracking(call.node);
     } else {
         return Err(CmdError::Syntax);
     }
@@ -82,13 +80,13 @@ fn switch(call: &mut NodeCall<'_>) -> CommandResult {
     Ok(())
 }
 
-fn enable_tracking(conn: &mut Conn, node: &Node, options: TrackingOptions) {
+fn enable_tracking(call: &mut NodeCall<'_>, options: TrackingOptions) {
     let opt_mode = match (options.opt_in, options.opt_out) {
         (true, _) => Some(OptMode::In),
         (_, true) => Some(OptMode::Out),
         _ => None,
     };
-    let client = &conn.client;
+    let client = &call.caller.client;
     client.redirect_id.store(options.redirect, Ordering::Relaxed);
     client.set_flag(TRACKING_FLAGS, false);
     client.set_flag(mark::TRACKING, true);
@@ -98,13 +96,13 @@ fn enable_tracking(conn: &mut Conn, node: &Node, options: TrackingOptions) {
     if options.broadcast && prefixes.is_empty() {
         prefixes.push(Box::default());
     }
-    conn.enable_tracking(node, prefixes).opt_mode = opt_mode;
+    call.session.enable_tracking(call.node, prefixes).opt_mode = opt_mode;
 }
 
 /// `CLIENT CACHING`.
 pub(crate) fn caching(call: &mut NodeCall<'_>) -> CommandResult {
-    check_caching(current_options(call.conn).as_ref(), call.arg(2))?;
-    if let Some(state) = &mut call.conn.tracking {
+    check_caching(current_options(call).as_ref(), call.arg(2))?;
+    if let Some(state) = &mut call.session.tracking {
         state.caching = Caching::JustSet;
     }
     call.reply.ok();
@@ -113,18 +111,18 @@ pub(crate) fn caching(call: &mut NodeCall<'_>) -> CommandResult {
 
 /// `CLIENT GETREDIR`.
 pub(crate) fn getredir(call: &mut NodeCall<'_>) -> CommandResult {
-    call.reply.integer(call.conn.client.redirection());
+    call.reply.integer(call.caller.client.redirection());
     Ok(())
 }
 
 /// `CLIENT TRACKINGINFO`.
 pub(crate) fn trackinginfo(call: &mut NodeCall<'_>) -> CommandResult {
-    let state = call.conn.tracking.as_deref();
-    let options = current_options(call.conn);
+    let state = call.session.tracking.as_deref();
+    let options = current_options(call);
     let info = TrackingInfo {
         options: options.as_ref(),
         is_caching_set: state.is_some_and(|state| state.caching != Caching::Unset),
-        is_redirect_broken: call.conn.client.has_flag(mark::REDIRECT_BROKEN),
+        is_redirect_broken: call.caller.client.has_flag(mark::REDIRECT_BROKEN),
     };
     info.write(call.reply);
     Ok(())

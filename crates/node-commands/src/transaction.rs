@@ -73,42 +73,42 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
 ];
 
 fn multi(call: &mut NodeCall<'_>) -> CommandResult {
-    if call.conn.transaction.is_some() {
+    if call.session.transaction.is_some() {
         return Err(CmdError::text("ERR MULTI calls can not be nested"));
     }
-    call.conn.begin_transaction();
+    call.session.begin_transaction();
     call.reply.ok();
     Ok(())
 }
 
 fn exec(call: &mut NodeCall<'_>) -> CommandResult {
-    if call.conn.transaction.is_none() {
+    if call.session.transaction.is_none() {
         return Err(without_multi_error("EXEC"));
     }
-    call.conn.exec_requested = true;
+    call.unit.exec_requested = true;
     Ok(())
 }
 
 fn discard(call: &mut NodeCall<'_>) -> CommandResult {
-    if call.conn.transaction.is_none() {
+    if call.session.transaction.is_none() {
         return Err(without_multi_error("DISCARD"));
     }
-    call.conn.end_transaction();
+    call.session.end_transaction();
     call.reply.ok();
     Ok(())
 }
 
 fn unwatch(call: &mut NodeCall<'_>) -> CommandResult {
-    call.conn.watched.clear();
-    call.conn.end_remote_watch();
-    call.conn.client.watched_keys.store(0, Ordering::Relaxed);
+    call.session.watched.clear();
+    call.session.end_remote_watch();
+    call.caller.client.watched_keys.store(0, Ordering::Relaxed);
     call.reply.ok();
     Ok(())
 }
 
 /// Returns `None` at the first locked slot. The keys before it stay watched.
 fn try_watch(call: &mut NodeCall<'_>) -> Option<CommandResult> {
-    if call.conn.transaction.is_some() {
+    if call.session.transaction.is_some() {
         return Some(Err(WATCH_INSIDE_MULTI));
     }
     let keyspace = call.node.keyspace;
@@ -135,7 +135,7 @@ fn watch<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
 
 fn watch_key(call: &mut NodeCall<'_>, key: &Key<'_>, guard: SlotGuard<'static>) {
     let node = call.node;
-    let db = call.conn.db;
+    let db = call.caller.db;
     let mut locked = Locked::from(guard);
     let mut view = Db::new(
         node.keyspace,
@@ -145,7 +145,7 @@ fn watch_key(call: &mut NodeCall<'_>, key: &Key<'_>, guard: SlotGuard<'static>) 
         node.expiry_policy(),
         &call.live.data.limits,
     );
-    call.conn.watched.watch(db, key.bytes, || {
+    call.session.watched.watch(db, key.bytes, || {
         // Delete an already expired key now, so that its later removal does not count as a change.
         let presence = if view.exists(key) {
             Presence::Visible
@@ -159,6 +159,6 @@ fn watch_key(call: &mut NodeCall<'_>, key: &Key<'_>, guard: SlotGuard<'static>) 
         }
         (view.watch(key), presence)
     });
-    let count = u32::try_from(call.conn.watched.len()).unwrap_or(u32::MAX);
-    call.conn.client.watched_keys.store(count, Ordering::Relaxed);
+    let count = u32::try_from(call.session.watched.len()).unwrap_or(u32::MAX);
+    call.caller.client.watched_keys.store(count, Ordering::Relaxed);
 }

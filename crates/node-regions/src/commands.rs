@@ -147,7 +147,7 @@ fn follow<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
                 options.sources.push(call.text(index));
             }
         }
-        regions::follow(call.node, call.conn.client.user_and_address(), options)
+        regions::follow(call.node, call.caller.client.user_and_address(), options)
             .await
             .map_err(error)?;
         call.reply.ok();
@@ -158,7 +158,7 @@ fn follow<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
 /// Replies whether the other region has become independent too.
 fn unfollow<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
     Box::pin(async move {
-        let is_mutual = regions::unfollow(call.node, call.conn.client.user_and_address())
+        let is_mutual = regions::unfollow(call.node, call.caller.client.user_and_address())
             .await
             .map_err(error)?;
         call.reply.simple(if is_mutual { "BOTH" } else { "LOCAL" });
@@ -176,7 +176,7 @@ fn switch<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
             }
             _ => return Err(CmdError::Syntax),
         };
-        regions::switch(call.node, call.conn.client.user_and_address(), kind)
+        regions::switch(call.node, call.caller.client.user_and_address(), kind)
             .await
             .map_err(error)?;
         call.reply.ok();
@@ -188,7 +188,7 @@ fn join<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
     Box::pin(async move {
         let replace = call.is_word(call.argv.len() - 1, "REPLACE");
         let peers = (2..call.argv.len() - usize::from(replace)).map(|index| call.text(index));
-        let by = call.conn.client.user_and_address();
+        let by = call.caller.client.user_and_address();
         active::join(call.node, by, peers.collect(), replace).await.map_err(error)?;
         call.reply.ok();
         Ok(())
@@ -198,7 +198,7 @@ fn join<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
 fn leave<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
     Box::pin(async move {
         let is_forced = call.is_word(2, "FORCE");
-        let by = call.conn.client.user_and_address();
+        let by = call.caller.client.user_and_address();
         let result = match (call.argv.len(), is_forced) {
             (2, _) | (3, true) => active::leave(call.node, by, is_forced).await,
             (4, true) => active::remove_by_name(call.node, by, &call.text(3)).await,

@@ -37,7 +37,7 @@ pub(super) fn id_prefix(call: &NodeCall<'_>) -> Option<u64> {
         .slot_map
         .load()
         .me()
-        .filter(|_| call.conn.is_proxy_client())
+        .filter(|_| call.session.is_proxy_client())
         .map(cursor_prefix)
 }
 

@@ -51,7 +51,7 @@ pub(super) fn change(call: &mut NodeCall<'_>, change: &Change<'_>) -> CommandRes
     }
     let (version, payload) = search.payload_with_change(change);
     let kind = SharedStateKind::Indexes;
-    call.conn.cluster_change = Some(Box::new(ClusterChange::SetCommon { kind, version, payload }));
+    call.unit.cluster_change = Some(Box::new(ClusterChange::SetCommon { kind, version, payload }));
     Ok(())
 }
 
@@ -188,7 +188,7 @@ async fn remove_index(call: &mut NodeCall<'_>, with_documents: bool) -> CommandR
     if control::shares_functions(&node) {
         update_shared_state(
             &node,
-            call.conn.client.user_and_address(),
+            call.caller.client.user_and_address(),
             SharedStateKind::Indexes,
             || {
                 let (version, payload) = node.search.payload_with_change(&removal);
@@ -237,7 +237,7 @@ pub(super) fn replay_drop(call: &mut NodeCall<'_>) -> Option<CommandResult> {
 /// Likewise for `FT._DROPIFX`, which RediSearch logs beside the deletions of the documents.
 /// Returns `None` for a client.
 pub(super) fn replay_drop_if_exists(call: &mut NodeCall<'_>) -> Option<CommandResult> {
-    if !call.conn.client.has_flag(mark::MASTER) {
+    if !call.caller.client.has_flag(mark::MASTER) {
         return None;
     }
     // The name may be an alias.

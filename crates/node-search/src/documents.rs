@@ -180,13 +180,13 @@ fn propagate_writes(
     // An active region gets here only with a deletion.
     let notes = call.node.record_removal(DB, key, vec![Change::Deleted]);
     let commands = writes.iter().map(|(.., command)| command).chain(&notes);
-    call.conn.has_written = true;
-    match &mut call.conn.pending_effects {
+    call.output.has_written = true;
+    match &mut call.unit.pending_effects {
         Some(buffered) => buffered.extend(commands.map(|command| (DB, command.clone()))),
         None => {
             call.node.replication.append_timestamp(call.now);
             let commands: Vec<_> = commands.map(|command| (DB, command.as_args())).collect();
-            call.conn.last_write = call.node.replication.append(Some(slot_of(key)), &commands);
+            call.caller.last_write = call.node.replication.append(Some(slot_of(key)), &commands);
         }
     }
     for (name, class, _) in writes {

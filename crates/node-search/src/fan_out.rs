@@ -95,7 +95,7 @@ async fn query_once<P: PartialResult>(
     let mut mode = if is_profiled { PROFILED } else { b"plain" }.to_vec();
     // Version 0.2 nodes recognize only a bare `profiled`, so omit
     // the prefixes for unrestricted users.
-    if !(is_profiled && call.conn.is_unlimited()) {
+    if !(is_profiled && call.caller.is_unlimited()) {
         mode.extend(scope(index));
     }
     let header: [&[u8]; HEADER_ARGS] = [version.as_bytes(), &index.name, &mode];

@@ -540,7 +540,7 @@ pub(crate) fn index_not_found(call: &NodeCall<'_>, name: &[u8]) -> CmdError {
 
 /// Only database 0 can be indexed.
 fn check_database(call: &NodeCall<'_>) -> Result<(), CmdError> {
-    if call.conn.db == DbIndex(0) {
+    if call.caller.db == DbIndex(0) {
         return Ok(());
     }
     Err(CmdError::text("Cannot create index on db != 0"))

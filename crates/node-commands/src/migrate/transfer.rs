@@ -179,7 +179,7 @@ impl Transfer<'_> {
         mut key: PendingKey,
     ) -> Option<SerializedKey> {
         let node = call.node;
-        let db = call.conn.db;
+        let db = call.caller.db;
         let hashed_key = node.keyspace.key(&key.name);
         let is_moving = !self.options.copy && node.cluster.open_slots.is_open(hashed_key.slot);
         let now = clock::unix_now();
@@ -227,7 +227,7 @@ fn remove(
     moved: PendingKey,
 ) -> CommandResult {
     let node = call.node;
-    let db = call.conn.db;
+    let db = call.caller.db;
     if node.role.load() != call.role {
         return Err(CmdError::text("UNBLOCKED this node's role changed while the keys were sent"));
     }
@@ -244,12 +244,12 @@ fn remove(
     if view.remove(&key) {
         call.worker.stats.changes.add(1);
         let command: OwnedArgs = [&b"DEL"[..], key.bytes].into_iter().collect();
-        call.conn.has_written = true;
-        if let Some(effects) = &mut call.conn.pending_effects {
+        call.output.has_written = true;
+        if let Some(effects) = &mut call.unit.pending_effects {
             effects.push((db, command));
         } else {
             node.replication.append_timestamp(now);
-            call.conn.last_write =
+            call.caller.last_write =
                 node.replication.append(Some(key.slot), &[(db, command.as_args())]);
         }
         // A key that only changes its shard is not deleted for those who listen to all shards.

@@ -241,8 +241,8 @@ impl<'a> Coordinator<'a> {
         Coordinator {
             node: call.node,
             worker: call.worker.index.into(),
-            db: call.conn.db,
-            is_in_sync: call.conn.write_acks == WriteAcks::InSync,
+            db: call.caller.db,
+            is_in_sync: call.caller.write_acks == WriteAcks::InSync,
         }
     }
 }
@@ -444,12 +444,12 @@ fn parse_slots(text: &[u8]) -> Option<SlotRanges> {
 pub async fn reply<Q: ShardQuery>(call: &mut NodeCall<'_>) -> CommandResult {
     let database = call.int(3)?;
     let database = u16::try_from(database).ok().filter(|db| *db < call.node.keyspace.databases());
-    call.conn.db = DbIndex(database.ok_or(CmdError::DbOutOfRange)?);
+    call.caller.db = DbIndex(database.ok_or(CmdError::DbOutOfRange)?);
     let slots = parse_slots(call.arg(4)).ok_or(CmdError::Syntax)?;
     let query = Q::parse(call.argv.from(5))?;
     let reply = migrating::run_requested(call, &query, &slots).await?;
     if !reply.slots.is_empty() {
-        call.conn.depend_on_whole_log(call.role);
+        call.output.depend_on_whole_log(call.role);
     }
     call.reply.array(2);
     call.reply.bulk(reply.slots.to_string().as_bytes());

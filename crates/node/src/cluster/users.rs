@@ -60,7 +60,7 @@ pub async fn change<T>(
             "READONLY This region follows the users of the primary region. Change them there",
         ));
     }
-    let client = &call.conn.client;
+    let client = &call.caller.client;
     change_as(call.node, (client.id, client.user_and_address()), call.locked.is_some(), edit).await
 }
 

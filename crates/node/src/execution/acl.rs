@@ -12,7 +12,7 @@ use slotward_resp::Args;
 use slotward_types::UnixMillis;
 
 use crate::execution::call::NodeCall;
-use crate::execution::conn::Conn;
+use crate::execution::caller::Caller;
 use crate::execution::context::ExecutionContext;
 use crate::execution::pipeline::{Check, Origin, Request, Stop};
 use crate::node::Node;
@@ -96,7 +96,7 @@ impl ExecutionContext<'_> {
             registry: self.node.commands.registry(),
             id,
             argv,
-            db: self.conn.db.0,
+            db: self.caller.db.0,
             databases: self.node.keyspace.databases(),
         }
     }
@@ -110,7 +110,7 @@ impl ExecutionContext<'_> {
     ) -> Result<(), Stop> {
         // A module decides for each call whether it acts as the user.
         let is_trusted = matches!(origin, Origin::Module(_, options) if !options.checks_acl);
-        if is_trusted || !self.conn.needs_acl_check(request.id, request.argv) {
+        if is_trusted || !self.caller.needs_acl_check(request.id, request.argv) {
             return Ok(());
         }
         match self.denial(origin, request) {
@@ -122,11 +122,11 @@ impl ExecutionContext<'_> {
     /// Returns the error if the connection's user may not run a command, and logs the denial.
     #[inline(never)]
     fn denial(&mut self, origin: Origin<'_>, request: &Request<'_>) -> Option<String> {
-        if self.conn.account.is_none() {
+        if self.caller.account.is_none() {
             // The default user may have become `nopass` since the client connected.
-            self.conn.set_account(self.node.acl.implicit_account());
+            self.caller.set_account(self.node.acl.implicit_account());
         }
-        if self.conn.account.is_none() {
+        if self.caller.account.is_none() {
             let needs_login = !request.info.flags.contains(Flags::NO_AUTH);
             return needs_login.then(|| "NOAUTH Authentication required.".to_owned());
         }
@@ -134,10 +134,10 @@ impl ExecutionContext<'_> {
             registry: self.node.commands.registry(),
             id: request.id,
             argv: request.argv,
-            db: self.conn.db.0,
+            db: self.caller.db.0,
             databases: self.node.keyspace.databases(),
         };
-        let user = self.conn.current_permissions(acl_request.registry)?;
+        let user = self.caller.current_permissions(acl_request.registry)?;
         let Err(denied) = user.check(&acl_request) else {
             // The ban on writes in a read-only script comes before the options of `SORT`.
             if matches!(origin, Origin::Script(script) if script.is_read_only && request.writes()) {
@@ -151,10 +151,10 @@ impl ExecutionContext<'_> {
             Origin::InTransaction => (Context::Multi, Recipient::Exec),
             Origin::Script(_) => (Context::Script, Recipient::Script),
             Origin::Module(..) => (Context::Module, Recipient::Client),
-            _ if self.conn.transaction.is_some() => (Context::Multi, Recipient::Client),
+            _ if self.session.transaction.is_some() => (Context::Multi, Recipient::Client),
             _ => (Context::TopLevel, Recipient::Client),
         };
-        let account = self.conn.account.as_ref()?;
+        let account = self.caller.account.as_ref()?;
         self.record_denial(account, denied, &acl_request, context);
         Some(recipient.text(account, denied, &acl_request))
     }
@@ -170,33 +170,33 @@ impl ExecutionContext<'_> {
         let (reason, object) = denied.reason(acl_request);
         let denial = AclDenial {
             node: self.node,
-            client: &self.conn.client,
+            client: &self.caller.client,
             now: self.admission.now,
             context,
             reason,
             object: &object,
             user: &account.name,
         };
-        denial.record(CommandId(self.conn.last_command));
+        denial.record(CommandId(self.caller.last_command));
     }
 
     /// Logs that a module's command was denied a key that it has not declared.
     pub(super) fn record_key_denial(&self, account: &Account, key: &[u8]) {
         let denial = AclDenial {
             node: self.node,
-            client: &self.conn.client,
+            client: &self.caller.client,
             now: self.admission.now,
             context: Context::Module,
             reason: "key",
             object: key,
             user: &account.name,
         };
-        denial.record(CommandId(self.conn.last_command));
+        denial.record(CommandId(self.caller.last_command));
     }
 
     /// Whether the connection's user may run a command (`redis.acl_check_cmd`).
     pub(crate) fn allows(&self, id: CommandId, argv: Args<'_>) -> bool {
-        let account = self.conn.account.as_ref();
+        let account = self.caller.account.as_ref();
         account.is_none_or(|account| account.user.load().check(&self.acl_request(id, argv)).is_ok())
     }
 }
@@ -233,17 +233,17 @@ pub fn authenticate_user(
     let account =
         acl.account(name).filter(|account| account.user.load().accepts_password(password));
     if account.is_none() {
-        let in_multi = call.conn.transaction.is_some();
+        let in_multi = call.session.transaction.is_some();
         let denial = AclDenial {
             node: call.node,
-            client: &call.conn.client,
+            client: &call.caller.client,
             now: call.now,
             context: if in_multi { Context::Multi } else { Context::TopLevel },
             reason: "auth",
             object: &call.argv[0],
             user: name,
         };
-        denial.record(CommandId(call.conn.last_command));
+        denial.record(CommandId(call.caller.last_command));
     }
     account
 }
@@ -269,13 +269,14 @@ pub(super) fn allows_indirect(
 impl NodeCall<'_> {
     /// Whether the command may access keys in `db` that are not among its arguments.
     pub fn allows(&self, db: DbIndex, access: IndirectAccess<'_>) -> bool {
-        allows_indirect(self.node, self.conn.account.as_deref(), db, self.argv, access)
+        allows_indirect(self.node, self.caller.account.as_deref(), db, self.argv, access)
     }
 
     /// Like [`Self::allows`], for an access that the command requires: a denial is recorded in
     /// `ACL LOG`.
     pub fn check_access(&self, db: DbIndex, access: IndirectAccess<'_>) -> bool {
-        let Some(account) = self.conn.account.as_ref().filter(|_| !self.allows(db, access)) else {
+        let Some(account) = self.caller.account.as_ref().filter(|_| !self.allows(db, access))
+        else {
             return true;
         };
         let object = match access {
@@ -286,14 +287,14 @@ impl NodeCall<'_> {
         };
         let denial = AclDenial {
             node: self.node,
-            client: &self.conn.client,
+            client: &self.caller.client,
             now: self.now,
             context: Context::TopLevel,
             reason: "key",
             object: &object,
             user: &account.name,
         };
-        denial.record(CommandId(self.conn.last_command));
+        denial.record(CommandId(self.caller.last_command));
         false
     }
 
@@ -303,8 +304,8 @@ impl NodeCall<'_> {
         if name.is_empty() {
             return Ok(self.node.acl.implicit_account());
         }
-        let own_name = self.conn.account.as_ref().map(|account| &*account.name);
-        if !self.conn.is_unlimited()
+        let own_name = self.caller.account.as_ref().map(|account| &*account.name);
+        if !self.caller.is_unlimited()
             && own_name != Some(name)
             && own_name != Some(&self.live.settings.masteruser)
         {
@@ -322,7 +323,7 @@ impl NodeCall<'_> {
     /// keys may send them.
     pub fn check_member_permissions(&self) -> Result<(), CmdError> {
         let is_member = self
-            .conn
+            .caller
             .account
             .as_ref()
             .is_some_and(|account| *account.name == *self.live.settings.masteruser);
@@ -340,7 +341,7 @@ impl NodeCall<'_> {
     }
 }
 
-impl Conn {
+impl Caller {
     /// Whether the user is unrestricted. False for an unauthenticated client.
     #[inline]
     pub fn is_unlimited(&self) -> bool {

@@ -102,7 +102,7 @@ impl ExecutionContext<'_> {
         let admission = self.admission;
         let is_recorded = admission.records_changes && request.writes();
         if is_recorded {
-            self.effects.elements.start(self.conn.db, admission.region, admission.has_merge_v2);
+            self.effects.elements.start(self.caller.db, admission.region, admission.has_merge_v2);
             if admission.is_cut_off {
                 self.find_absent_keys(request, locked);
             }
@@ -118,7 +118,7 @@ impl ExecutionContext<'_> {
         if registry.key_indexes(request.id, request.argv, &mut indexes).is_err() {
             return;
         }
-        let db = self.conn.db;
+        let db = self.caller.db;
         let view = stored_keys(self.node, self.admission, db, locked);
         for name in indexes.into_iter().map(|index| &request.argv[index]) {
             let key = view.key(name);
@@ -188,7 +188,7 @@ impl ExecutionContext<'_> {
             }
         }
         let now = self.admission.now;
-        let store = KeyspaceStore(stored_keys(node, self.admission, self.conn.db, locked));
+        let store = KeyspaceStore(stored_keys(node, self.admission, self.caller.db, locked));
         for in_slot in changes.chunk_by(|change, next| change.slot == next.slot) {
             let changes = in_slot.iter().map(|it| (&it.key, &it.change));
             for note in node.record_changes(in_slot[0].slot, &store, changes, now) {

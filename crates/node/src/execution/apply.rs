@@ -9,24 +9,24 @@ use std::cell::Cell;
 use std::iter::once;
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
-use std::task::Waker;
 
 use slotward_commands::{
     Call, CmdError, CommandId, CommandLookup, EventClass, Fieldsets, Flags, KeyShape,
 };
 use slotward_keyspace::{Db, DbIndex, ExpiryPolicy, Key, Keyspace, Locked};
 use slotward_node_base::platform::clock::{self, Ticks};
-use slotward_node_base::services::clients::Client;
 use slotward_resp::Args;
 use slotward_types::{Slot, UnixMillis, slot_of};
 use smallvec::SmallVec;
 
 use crate::execution::call::{CommandResult, Exec, Handler, NodeCall};
+use crate::execution::caller::Caller;
 use crate::execution::conn::Conn;
 use crate::execution::locking::{self, ExclusiveGuard};
 use crate::execution::script::module::{ModuleReplay, needs_exclusive};
 use crate::execution::tier::{self, Prepared, StreamCommand};
 use crate::execution::transaction::follows_cross_slot_rules;
+use crate::execution::unit::Unit;
 use crate::execution::worker::{PooledScratch, Worker};
 use crate::execution::{blocking, snapshot_refs};
 use crate::node::Node;
@@ -673,13 +673,14 @@ impl<'w> Applier<'w> {
         argv: Args<'_>,
         locked: &mut Locked<'static>,
     ) -> CommandResult {
-        let account = Some(self.worker.node.acl.superuser());
-        let mut conn = Conn::new(Client::for_master(), account, Waker::noop().clone());
-        conn.db = db;
+        let mut conn = Conn::local(Caller::for_replay(&self.worker.node, db));
         let scratch = &mut *self.scratch;
         run(&mut NodeCall {
             argv,
-            conn: &mut conn,
+            caller: &mut conn.caller,
+            session: &mut conn.session,
+            unit: &mut Unit::default(),
+            output: &mut conn.output,
             node: &self.worker.node,
             worker: self.worker,
             live: &self.live,

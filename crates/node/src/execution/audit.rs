@@ -13,7 +13,7 @@ impl ExecutionContext<'_> {
         {
             let error = outcome.as_ref().err().map(ToString::to_string);
             let registry = self.node.commands.registry();
-            let client = &self.conn.client;
+            let client = &self.caller.client;
             self.node.observe.audit.record(registry, (id, argv), client, error.as_deref());
         }
     }
@@ -23,6 +23,6 @@ impl ExecutionContext<'_> {
 pub fn audit_before_run(call: &NodeCall<'_>) {
     if let CommandLookup::Command(id) = call.node.commands.find(call.argv) {
         let registry = call.node.commands.registry();
-        call.node.observe.audit.record(registry, (id, call.argv), &call.conn.client, None);
+        call.node.observe.audit.record(registry, (id, call.argv), &call.caller.client, None);
     }
 }

@@ -8,9 +8,10 @@ use std::time::{Duration, Instant};
 
 use slotward_node_base::platform::memory;
 
-use crate::execution::conn::Conn;
+use crate::execution::caller::Caller;
 use crate::execution::context::ExecutionContext;
 use crate::execution::eviction::{self, MemoryStatus, RETRY_DELAY};
+use crate::execution::session::ClientSession;
 use crate::execution::worker::Worker;
 use crate::node::Node;
 
@@ -27,9 +28,9 @@ const CONTAINER_RESERVE_DIVISOR: u64 = 6;
 
 /// A connection's backpressure state.
 #[derive(Debug, Default)]
-pub struct Throttle {
+pub(super) struct Throttle {
     /// Whether to call [`wait`] after the current batch.
-    pub is_due: bool,
+    pub(super) is_due: bool,
     /// The connection's input bytes at its last wait.
     bytes_in: u64,
 }
@@ -50,7 +51,7 @@ impl ExecutionContext<'_> {
             && (node.search.throttles_writers(maxmemory)
                 || node.housekeeping.defrag.throttles_writers())
         {
-            self.conn.throttle.is_due = true;
+            self.session.throttle.is_due = true;
         }
         node.memory_counted() <= maxmemory || self.evict(allocates)
     }
@@ -83,16 +84,16 @@ impl ExecutionContext<'_> {
         let mut status = eviction::enforce_maxmemory(self.worker, live);
         // One batch of commands such as `SETRANGE` can allocate many times the limit.
         while allocates
-            && self.conn.throttle.is_due
+            && self.session.throttle.is_due
             && status == MemoryStatus::Evicting
             && eviction::is_far_above_target(node, live)
         {
             status = eviction::enforce_maxmemory(self.worker, live);
         }
         if allocates && matches!(status, MemoryStatus::Evicting | MemoryStatus::Waiting) {
-            self.conn.throttle.is_due |= is_above_target(node, live.maxmemory);
+            self.session.throttle.is_due |= is_above_target(node, live.maxmemory);
         }
-        if self.conn.receives_pushes && self.conn.pending_effects.is_none() {
+        if self.session.receives_pushes && !self.unit.is_atomic() {
             // Eviction messages precede the reply of the command that triggered them.
             self.deliver_messages();
         }
@@ -108,11 +109,11 @@ pub(crate) async fn wait_for_defrag(node: &Node) {
     }
 }
 
-/// Lets snapshots write what this client's writes have handed to them. Returns the time waited.
+/// Lets snapshots write what this client's writes have handed to them.
 ///
 /// The wait is short, so that a slow disk costs memory rather than availability. But in a container
 /// that is nearly full, more memory would get the node killed.
-pub(super) async fn wait_for_snapshots(node: &Node, conn: &Conn) -> Duration {
+pub(super) async fn wait_for_snapshots(node: &Node, caller: &Caller) {
     let started_at = Instant::now();
     let pressure = &node.persistence.pressure;
     let is_container_full = || {
@@ -121,14 +122,16 @@ pub(super) async fn wait_for_snapshots(node: &Node, conn: &Conn) -> Duration {
     };
     // A handover or a shutdown has paused new writes, and needs the last replies sent.
     let must_stop = || {
-        conn.client.is_killed() || node.role.is_draining() || node.process.shutdown.is_requested()
+        caller.client.is_killed() || node.role.is_draining() || node.process.shutdown.is_requested()
     };
     loop {
         pressure.wait_for_capacity().await;
         if !pressure.is_over_limit() || must_stop() || !is_container_full() {
-            return started_at.elapsed();
+            break;
         }
     }
+    let waited_ms = started_at.elapsed().as_millis() as u64;
+    node.observe.record_latency(&node.live.load().settings, "snapshot-pressure", waited_ms);
 }
 
 /// Lets snapshots and the AOF catch up with a stream of changes, as they do with clients. Their buffers
@@ -153,13 +156,13 @@ pub(crate) async fn wait_for_disk(node: &Node) {
 }
 
 /// Evicts, or waits for background threads, until the connection may write again.
-pub async fn wait(worker: &Worker, conn: &mut Conn) {
+pub(super) async fn wait(worker: &Worker, session: &mut ClientSession) {
     let node = &worker.node;
     let started_at = Instant::now();
-    let bytes_in = conn.client.bytes_in.get();
-    let may_sleep = bytes_in - conn.throttle.bytes_in >= BYTES_PER_WAIT;
+    let bytes_in = session.client.bytes_in.get();
+    let may_sleep = bytes_in - session.throttle.bytes_in >= BYTES_PER_WAIT;
     let mut has_waited = false;
-    conn.throttle.is_due = false;
+    session.throttle.is_due = false;
     while eviction::is_enforced(node) && started_at.elapsed() < WAIT_MAX {
         let status = eviction::evict_slice(worker);
         let maxmemory = node.live.load().maxmemory;
@@ -171,7 +174,7 @@ pub async fn wait(worker: &Worker, conn: &mut Conn) {
         if is_above && status == MemoryStatus::Evicting {
             worker.yield_slice().await;
         } else if is_behind && may_sleep {
-            conn.throttle.bytes_in = bytes_in;
+            session.throttle.bytes_in = bytes_in;
             node.search.wake();
             tokio::time::sleep(RETRY_DELAY).await;
         } else {

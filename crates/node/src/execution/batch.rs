@@ -2,10 +2,9 @@
 
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 use bytes::Bytes;
-use slotward_commands::{CommandId, CommandLookup, Flags};
+use slotward_commands::{CommandLookup, Flags};
 use slotward_keyspace::SHARED_BYTES_MIN;
 use slotward_node_base::platform::clock::{self, Ticks};
 use slotward_node_base::platform::stream::Stream;
@@ -16,17 +15,16 @@ use slotward_resp::{CommandDecoder, Decoded, Limits, Reply};
 use slotward_types::{has_retained, take_retained};
 
 use crate::execution::admission::Admission;
-use crate::execution::backpressure;
 use crate::execution::blocking;
 use crate::execution::call::Exec;
 use crate::execution::conn::{CloseReason, Conn};
 use crate::execution::context::{ExecutionContext, Flow, Wait};
-use crate::execution::output_buffer;
+use crate::execution::delay::Point;
 use crate::execution::parked;
 use crate::execution::prepare::{self, PREFETCH_GROUP, PreparedCommand};
 use crate::execution::replica_lag;
 use crate::execution::replies::Replies;
-use crate::execution::snapshot_refs;
+use crate::execution::unit::Unit;
 use crate::execution::worker::{READ_BYTES, Scratch, Worker, YieldPermit};
 use crate::execution::writing::{self, REPLY_FLUSH_BYTES, WriteTiming};
 
@@ -48,6 +46,10 @@ pub struct Batch<'b> {
     pub worker: &'b Rc<Worker>,
     /// The connection.
     pub conn: &'b mut Conn,
+    /// The socket. Without one, the replies stay in the buffer.
+    pub stream: Option<&'b Stream>,
+    /// The running command, transaction or script.
+    pub(crate) unit: Unit,
     /// The buffers.
     pub scratch: &'b mut Scratch,
     /// The admission state.
@@ -82,6 +84,8 @@ impl<'b> Batch<'b> {
         Batch {
             worker,
             conn,
+            stream: None,
+            unit: Unit::default(),
             scratch,
             admission,
             admission_expires_at: now.after(clock::micros_to_ticks(ADMISSION_TTL_MICROS)),
@@ -97,7 +101,6 @@ impl<'b> Batch<'b> {
     /// If the connection must be closed.
     pub async fn run(
         &mut self,
-        stream: &mut Stream,
         buffer: &mut Vec<u8>,
         decoder: &mut CommandDecoder,
     ) -> Result<BatchRemainder, CloseReason> {
@@ -105,48 +108,41 @@ impl<'b> Batch<'b> {
         let mut slice_start = self.last_tick;
         loop {
             let decoded = self.decode_group(buffer, &mut at, decoder);
-            prepare::prepare(&self.worker.node, self.conn.db, buffer, self.scratch);
+            prepare::prepare(&self.worker.node, self.conn.caller.db, buffer, self.scratch);
             self.worker.stats.on_prefetch(self.scratch.group.len());
             if buffer.len() >= replica_lag::LARGE_INPUT_BYTES
                 && self.has_writes()
-                && replica_lag::is_overrun(&self.worker.node, Duration::ZERO)
+                && Point::BeforeLargeWrites.is_due(self.worker, self.conn)
             {
-                Box::pin(self.wait_for_replicas(stream)).await?;
+                Box::pin(self.flush_and_wait(Point::BeforeLargeWrites)).await?;
             }
             self.last_tick = Ticks::now();
             let is_large = self.is_large_request(buffer, at);
             let outcome = match is_large {
-                true => Box::pin(self.execute_large(stream, buffer, std::mem::take(&mut at))).await,
-                false => self.execute_group(stream, buffer).await,
+                true => Box::pin(self.execute_large(buffer, std::mem::take(&mut at))).await,
+                false => self.execute_group(buffer).await,
             };
-            // Also after an error: a closing connection must not keep its permit.
-            self.conn.loads = None;
             let stop_index = outcome?;
-            if std::mem::take(&mut self.conn.has_published) {
-                Box::pin(self.worker.node.pubsub.wait_for_capacity()).await;
+            self.unit.end_group();
+            if Point::AfterGroup.is_due(self.worker, self.conn) {
+                Box::pin(Point::AfterGroup.wait(self.worker, self.stream, self.conn)).await?;
             }
-            let node = &self.worker.node;
-            if (self.conn.has_written && node.persistence.pressure.is_over_limit())
-                || node.search.pressure().is_over_limit()
-                || node.regions.is_far_ahead_of_counter(self.conn.last_write)
-            {
-                Box::pin(self.wait_for_background_work()).await;
-            }
-            self.conn.client.commands.add(self.scratch.group.len() as u64);
+            self.conn.caller.client.commands.add(self.scratch.group.len() as u64);
             if let Some(index) = stop_index {
                 // Do not execute anything after a command that blocked or ended the connection.
                 let end = if is_large { 0 } else { self.scratch.group[index].end() };
-                self.flush(stream).await?;
+                self.flush().await?;
                 return Ok(BatchRemainder {
                     consumed: end,
                     needed: end,
-                    ends_connection: self.conn.ends_batch() && self.conn.blocked.is_none(),
+                    ends_connection: self.conn.session.ends_batch()
+                        && self.conn.session.blocked.is_none(),
                 });
             }
             match decoded {
                 Ok(DecodedGroup::Full) => {
                     if self.scratch.reply.bytes_after(0) > REPLY_FLUSH_BYTES {
-                        self.flush(stream).await?;
+                        self.flush().await?;
                     }
                     if self.last_tick.since(slice_start) as f64
                         > TIME_SLICE_MICROS * clock::ticks_per_micro()
@@ -160,7 +156,7 @@ impl<'b> Batch<'b> {
                     return Ok(BatchRemainder { consumed: at, needed, ends_connection: false });
                 }
                 Err(error) => {
-                    Box::pin(self.reply_protocol_error(stream, error)).await?;
+                    Box::pin(self.reply_protocol_error(error)).await?;
                     return Ok(BatchRemainder { consumed: at, needed: at, ends_connection: true });
                 }
             }
@@ -169,20 +165,20 @@ impl<'b> Batch<'b> {
 
     async fn reply_protocol_error(
         &mut self,
-        stream: &Stream,
         error: slotward_resp::ProtocolError,
     ) -> Result<(), CloseReason> {
-        if self.conn.must_forward() {
-            self.forward(stream).await?;
+        if self.conn.session.must_forward() {
+            self.forward().await?;
         }
         self.worker.stats.on_error("ERR");
         self.scratch.reply.error(&format!("ERR {error}"));
-        self.flush(stream).await
+        self.flush().await
     }
 
     /// Forwards a proxy client's waiting commands in mid-batch.
-    pub(super) async fn forward(&mut self, stream: &Stream) -> Result<(), CloseReason> {
-        self.flush(stream).await?;
+    pub(super) async fn forward(&mut self) -> Result<(), CloseReason> {
+        self.flush().await?;
+        let stream = self.stream.expect("a proxy client has a socket");
         Box::pin(self.conn.forward(self.worker, stream)).await?;
         self.refresh_admission()
     }
@@ -201,7 +197,6 @@ impl<'b> Batch<'b> {
     /// `end` in a new buffer.
     async fn execute_large(
         &mut self,
-        stream: &mut Stream,
         buffer: &mut Vec<u8>,
         end: usize,
     ) -> Result<Option<usize>, CloseReason> {
@@ -210,12 +205,12 @@ impl<'b> Batch<'b> {
         let request = Bytes::from(std::mem::replace(buffer, rest));
         if self.admission.limits_memory {
             // The request is about to become data, so it counts towards `maxmemory` from here on.
-            self.conn.client.buffers.set(Buffer::Input, 0);
+            self.conn.caller.client.buffers.set(Buffer::Input, 0);
             self.worker.node.measure_memory();
         }
-        self.conn.large_request = Some(Box::new((request.clone(), capacity)));
-        let result = self.execute_group(stream, &request).await;
-        self.conn.large_request = None;
+        self.unit.large_request = Some(Box::new((request.clone(), capacity)));
+        let result = self.execute_group(&request).await;
+        self.unit.large_request = None;
         result
     }
 
@@ -233,24 +228,12 @@ impl<'b> Batch<'b> {
         node.replication.is_propagating() && self.scratch.group.iter().any(writes)
     }
 
-    /// Holds the group back while the log is far ahead of a replica.
-    async fn wait_for_replicas(&mut self, stream: &Stream) -> Result<(), CloseReason> {
-        self.flush(stream).await?;
-        replica_lag::wait_for_turn(&self.worker.node, self.conn).await;
+    /// Waits in mid-batch. The replies so far and the tier's permit must not wait too.
+    async fn flush_and_wait(&mut self, point: Point) -> Result<(), CloseReason> {
+        self.unit.release_values();
+        self.flush().await?;
+        point.wait(self.worker, self.stream, self.conn).await?;
         self.refresh_admission()
-    }
-
-    /// Applies backpressure from snapshots, indexing and the counting of region positions.
-    async fn wait_for_background_work(&self) {
-        let node = &self.worker.node;
-        if self.conn.has_written && node.persistence.pressure.is_over_limit() {
-            let waited = backpressure::wait_for_snapshots(node, self.conn).await.as_millis() as u64;
-            node.observe.record_latency(&self.admission.live.settings, "snapshot-pressure", waited);
-        }
-        node.search.pressure().wait_for_capacity().await;
-        if node.regions.is_far_ahead_of_counter(self.conn.last_write) {
-            node.wait_for_counter().await;
-        }
     }
 
     /// Yields to the worker's other connections during a long batch.
@@ -274,7 +257,7 @@ impl<'b> Batch<'b> {
         slots.clear();
         // Before authentication, decode one command at a time: `AUTH` lifts the limits for the next
         // command.
-        let (limits, group_max) = match self.conn.account {
+        let (limits, group_max) = match self.conn.caller.account {
             Some(_) => (&self.admission.live.limits, PREFETCH_GROUP),
             None => (&Limits::UNAUTHENTICATED, 1),
         };
@@ -304,11 +287,7 @@ impl<'b> Batch<'b> {
 
     /// Executes the group. Returns the index of the command that blocked or ended the connection,
     /// if any.
-    async fn execute_group(
-        &mut self,
-        stream: &mut Stream,
-        buffer: &[u8],
-    ) -> Result<Option<usize>, CloseReason> {
+    async fn execute_group(&mut self, buffer: &[u8]) -> Result<Option<usize>, CloseReason> {
         let mut index = 0;
         while index < self.scratch.group.len() {
             match self.execute_some(buffer, &mut index) {
@@ -316,88 +295,57 @@ impl<'b> Batch<'b> {
                 Flow::Outdated => self.refresh_admission()?,
                 Flow::Wait(wait) => {
                     // Boxed to keep the connection's future small.
-                    if Box::pin(self.park(stream, buffer, index, wait)).await? {
+                    if Box::pin(self.park(buffer, index, wait)).await? {
                         index += 1;
-                        if self.conn.receives_pushes {
+                        if self.conn.session.receives_pushes {
                             self.context().after_push_client_command();
                         }
                     }
                 }
             }
-            if !self.conn.unserved_slots.is_empty() {
-                self.conn.loads = None;
-                let slots = std::mem::take(&mut self.conn.unserved_slots);
+            if !self.unit.unserved_slots.is_empty() {
+                self.unit.release_values();
+                let slots = std::mem::take(&mut self.unit.unserved_slots);
                 Box::pin(blocking::serve_blocked_in(self.worker, slots)).await;
                 self.refresh_admission()?;
             }
-            if take_retained() && self.must_throttle() {
-                Box::pin(self.throttle(stream)).await?;
+            if take_retained() && Point::AfterRetention.is_due(self.worker, self.conn) {
+                Box::pin(self.flush_and_wait(Point::AfterRetention)).await?;
             }
-            if self.conn.ends_batch() {
+            if self.conn.session.ends_batch() {
                 return Ok(Some(index - 1));
             }
-            if self.conn.client.is_killed() {
+            if self.conn.caller.client.is_killed() {
                 // An evicted client gets its replies, so that the reason can follow them.
-                let last = index.checked_sub(1).filter(|_| self.conn.client.is_evicted());
+                let last = index.checked_sub(1).filter(|_| self.conn.caller.client.is_evicted());
                 return last.map(Some).ok_or(CloseReason::Closed);
             }
         }
         Ok(None)
     }
 
-    /// Whether to delay this client after a snapshot has had to retain data. Expiry and eviction can
-    /// cause that too, so readers are exempt. So is a link, which other clients share.
-    #[cold]
-    fn must_throttle(&self) -> bool {
-        let node = &self.worker.node;
-        let id = self.conn.last_command;
-        let may_write = |flags: Flags| {
-            [Flags::WRITE, Flags::MAY_REPLICATE, Flags::RUNS_QUEUE]
-                .into_iter()
-                .any(|flag| flags.contains(flag))
-        };
-        id != u16::MAX
-            && may_write(node.commands.info(CommandId(id)).flags)
-            && !self.conn.client.has_flag(mark::PROXY_LINK)
-            && snapshot_refs::must_throttle(node)
-    }
-
-    async fn throttle(&mut self, stream: &Stream) -> Result<(), CloseReason> {
-        self.conn.loads = None;
-        self.flush(stream).await?;
-        snapshot_refs::throttle(&self.worker.node).await;
-        self.refresh_admission()
-    }
-
     /// See [`parked::wait`]. Meanwhile, no keys are evicted for the request and its buffers.
-    async fn park(
-        &mut self,
-        stream: &Stream,
-        buffer: &[u8],
-        index: usize,
-        wait: Wait,
-    ) -> Result<bool, CloseReason> {
-        let buffers = &self.conn.client.buffers;
+    async fn park(&mut self, buffer: &[u8], index: usize, wait: Wait) -> Result<bool, CloseReason> {
+        let buffers = &self.conn.caller.client.buffers;
         let bytes_before = buffers.get(Buffer::Input);
         let mut pooled_buffers = WorkingMemory::default();
         if self.admission.limits_memory {
-            let large_bytes = self.conn.large_request.as_deref().map_or(0, |large| large.1);
+            let large_bytes = self.unit.large_request.as_deref().map_or(0, |large| large.1);
             buffers.set(Buffer::Input, bytes_before.max(large_bytes as u64));
             pooled_buffers.set(READ_BYTES);
         }
-        let result = match &mut self.conn.loads {
+        let result = match &mut self.unit.loads {
             Some(loads) if !matches!(wait, Wait::Load) => {
                 let mut held = std::mem::take(&mut loads.held);
-                let result =
-                    held.during(Box::pin(parked::wait(self, stream, buffer, index, wait))).await;
-                if let Some(loads) = &mut self.conn.loads {
+                let result = held.during(Box::pin(parked::wait(self, buffer, index, wait))).await;
+                if let Some(loads) = &mut self.unit.loads {
                     loads.held = held;
                 }
                 result
             }
-            _ => parked::wait(self, stream, buffer, index, wait).await,
+            _ => parked::wait(self, buffer, index, wait).await,
         };
-        self.conn.client.buffers.set(Buffer::Input, bytes_before);
+        self.conn.caller.client.buffers.set(Buffer::Input, bytes_before);
         result
     }
 
@@ -410,16 +358,17 @@ impl<'b> Batch<'b> {
         }
         let Scratch { group, spans, slots, reply, effects, .. } = &mut *self.scratch;
         worker.staged_writes.open(group.len() - *index);
-        let mut context = ExecutionContext {
-            node: &worker.node,
+        let (conn, unit, admission) = (&mut *self.conn, &mut self.unit, &self.admission);
+        let mut context = ExecutionContext::new(
             worker,
-            conn: &mut *self.conn,
-            admission: &self.admission,
+            conn,
+            unit,
+            admission,
             reply,
             effects,
-            last_tick: &mut self.last_tick,
-        };
-        let output_max = self.admission.live.output_limit.hard_bytes;
+            &mut self.last_tick,
+        );
+        let output_max = context.admission.live.output_limit.hard_bytes;
         let mut flow = Flow::Next;
         // Forget what other tasks of this thread have retained.
         take_retained();
@@ -433,21 +382,21 @@ impl<'b> Batch<'b> {
                 break;
             }
             *index += 1;
-            if context.conn.receives_pushes {
+            if context.session.receives_pushes {
                 context.after_push_client_command();
             }
-            if context.conn.ends_batch()
-                || !context.conn.unserved_slots.is_empty()
+            if context.session.ends_batch()
+                || !context.unit.unserved_slots.is_empty()
                 || has_retained()
             {
                 break;
             }
             if output_max > 0
                 && context.reply.bytes_after(0) as u64 > output_max
-                && context.conn.client.has_output_limit()
+                && context.caller.client.has_output_limit()
             {
                 context
-                    .conn
+                    .caller
                     .client
                     .kill_for_output_limit(&context.node.stats, "its replies exceed the limit");
                 // Free the oversized shared buffer.
@@ -466,15 +415,9 @@ impl<'b> Batch<'b> {
 
     /// The execution context for one command.
     pub fn context(&mut self) -> ExecutionContext<'_> {
-        ExecutionContext {
-            node: &self.worker.node,
-            worker: self.worker,
-            conn: &mut *self.conn,
-            admission: &self.admission,
-            reply: &mut self.scratch.reply,
-            effects: &mut self.scratch.effects,
-            last_tick: &mut self.last_tick,
-        }
+        let Batch { worker, conn, unit, admission, scratch, last_tick, .. } = self;
+        let Scratch { reply, effects, .. } = scratch;
+        ExecutionContext::new(worker, conn, unit, admission, reply, effects, last_tick)
     }
 
     /// Refreshes role, settings and time. If replies from a previous managed role are pending, the
@@ -488,27 +431,31 @@ impl<'b> Batch<'b> {
         self.admission_expires_at =
             self.last_tick.after(clock::micros_to_ticks(ADMISSION_TTL_MICROS));
         let managed = role.is_managed() || self.admission.role.is_managed();
-        if self.admission.role != role && self.conn.pending_replies.is_some() {
+        if self.admission.role != role && self.conn.output.pending_replies.is_some() {
             if managed && !self.scratch.reply.is_empty() {
                 return Err(CloseReason::Dropped);
             }
-            self.conn.pending_replies = None;
+            self.conn.output.pending_replies = None;
         }
         Ok(())
     }
 
     /// Applies the connection's options to the admission state.
     pub fn apply_conn_options(&mut self) {
-        self.conn.refresh_ack_mode(self.admission.role, self.admission.live.waits_in_sync);
-        self.admission.limit_staleness(&self.worker.node, self.conn.staleness_max);
-        if self.conn.is_proxy_client() {
+        self.conn.output.refresh_ack_mode(
+            self.conn.caller.write_acks,
+            self.admission.role,
+            self.admission.live.waits_in_sync,
+        );
+        self.admission.limit_staleness(&self.worker.node, self.conn.caller.staleness_max);
+        if self.conn.session.is_proxy_client() {
             self.admission.ignore_staleness();
         }
-        if self.conn.client.has_flag(mark::READER) {
+        if self.conn.caller.client.has_flag(mark::READER) {
             self.admission.refuse_writes();
         }
         // A large command requires a large input buffer.
-        let bytes = self.conn.client.input_bytes.load(Ordering::Relaxed);
+        let bytes = self.conn.caller.client.input_bytes.load(Ordering::Relaxed);
         self.admission
             .log_thresholds
             .set(self.admission.log_thresholds.get().for_input(bytes as usize));
@@ -516,20 +463,24 @@ impl<'b> Batch<'b> {
 
     /// Writes the replies so far.
     #[inline]
-    pub async fn flush(&mut self, stream: &Stream) -> Result<(), CloseReason> {
-        if self.conn.has_pushes_to_write() && self.conn.blocked.is_none() {
-            self.conn.mailbox.drain_into(self.scratch.reply.buffer_mut());
+    pub async fn flush(&mut self) -> Result<(), CloseReason> {
+        let Some(stream) = self.stream else {
+            self.conn.output.release(self.conn.caller.last_write);
+            return Ok(());
+        };
+        if self.conn.session.has_pushes_to_write() && self.conn.session.blocked.is_none() {
+            self.conn.session.mailbox().drain_into(self.scratch.reply.buffer_mut());
         }
         let replies = Replies::of(&self.scratch.reply);
         writing::write(self.worker, stream, self.conn, replies, WriteTiming::Immediately).await?;
         self.scratch.reply.truncate(0);
         self.query_replies = None;
-        output_buffer::apply_backpressure(self.worker, stream, self.conn).await
+        writing::pace(self.worker, stream, self.conn).await
     }
 
     /// Flushes before a query, unless the buffer holds only replies to quick queries: a write per
     /// query would add a fifth to their cost. Replies to writes are never delayed.
-    pub(crate) async fn flush_before_query(&mut self, stream: &Stream) -> Result<(), CloseReason> {
+    pub(crate) async fn flush_before_query(&mut self) -> Result<(), CloseReason> {
         let bytes = self.scratch.reply.len();
         let now = Ticks::now();
         let may_coalesce = |query_replies: QueryReplies| {
@@ -537,7 +488,10 @@ impl<'b> Batch<'b> {
                 < QUERY_COALESCE_MICROS * clock::ticks_per_micro();
             is_recent && query_replies.bytes == bytes && bytes <= REPLY_FLUSH_BYTES
         };
-        if self.query_replies.is_some_and(may_coalesce) && !self.conn.awaits_in_sync {
+        if let Some(stream) = self.stream
+            && self.query_replies.is_some_and(may_coalesce)
+            && !self.conn.output.awaits_in_sync
+        {
             // Clear the pending-reply state as a flush would: a handover does not wait for queries.
             return writing::write(
                 self.worker,
@@ -548,7 +502,7 @@ impl<'b> Batch<'b> {
             )
             .await;
         }
-        self.flush(stream).await?;
+        self.flush().await?;
         self.query_replies = Some(QueryReplies { bytes: 0, since: now });
         Ok(())
     }
@@ -564,16 +518,16 @@ impl<'b> Batch<'b> {
     pub fn publish_client_state(&mut self, busy_ticks: u64) {
         let micros = clock::ticks_to_micros(busy_ticks);
         self.worker.load().record(&mut self.conn.load, self.admission.now.0 / 1000, micros);
-        let client = &self.conn.client;
+        let client = &self.conn.caller.client;
         client.busy_ticks.add(busy_ticks);
         // A client is not idle while its command runs.
         let is_slow = self.last_tick > self.admission_expires_at;
         let now = if is_slow { clock::unix_now() } else { self.admission.now };
         client.last_active.store(now.0, Ordering::Relaxed);
-        client.last_command.store(self.conn.last_command, Ordering::Relaxed);
-        client.db.store(self.conn.db.0, Ordering::Relaxed);
-        if self.conn.has_retained_state() || client.buffers.get(Buffer::State) > 0 {
-            self.conn.publish_retained_bytes();
+        client.last_command.store(self.conn.caller.last_command, Ordering::Relaxed);
+        client.db.store(self.conn.caller.db.0, Ordering::Relaxed);
+        if self.conn.session.has_retained_state() || client.buffers.get(Buffer::State) > 0 {
+            self.conn.session.publish_retained_bytes();
         }
         self.worker.node.update_client_memory(&self.admission.live, client);
     }

@@ -8,7 +8,7 @@
 //!
 //! **Invariants:** a wait ends exactly once, decided under its lock. A blocked command runs under
 //! the role and locks of the writer that serves it, and its reply is sent only if that role still
-//! holds (rule 10 in docs/internals/failover.md).
+//! holds.
 //!
 //! **Lock order:** slots, the blocked command, the keyspace's side table. While a blocked command
 //! is locked, only the side table may be waited for.
@@ -26,9 +26,8 @@ use slotward_commands::{CommandId, Flags, WaitFor};
 use slotward_keyspace::{
     Db, DbIndex, ExpiryPolicy, Key, Locked, ReadyKey, WaitRegistration, Waiter,
 };
-use slotward_node_base::platform::clock::{self, Ticks};
+use slotward_node_base::platform::clock;
 use slotward_node_base::platform::stream::{Stream, poll_read_vec};
-use slotward_node_base::services::acl::{Account, CachedPermissions};
 use slotward_node_base::services::client_buffers::Buffer;
 use slotward_node_base::services::clients::{Client, mark};
 use slotward_node_base::services::pause::Paused;
@@ -40,11 +39,15 @@ use slotward_types::{Millis, ReplOffset, Slot, UnixMillis, slot_of};
 use tokio::sync::watch;
 
 use crate::execution::admission::Admission;
+use crate::execution::batch::Batch;
+use crate::execution::caller::Caller;
 use crate::execution::conn::{CloseReason, Conn};
 use crate::execution::context::ExecutionContext;
 use crate::execution::locking;
 use crate::execution::output_buffer;
 use crate::execution::pipeline::{Check, Origin, Request, Stop};
+use crate::execution::session::ClientSession;
+use crate::execution::unit::Unit;
 use crate::execution::wait_acks::AckTarget;
 use crate::execution::worker::{PooledScratch, Worker};
 use crate::execution::writing::deliver_pushes;
@@ -249,6 +252,16 @@ impl BlockedCommand {
         })
     }
 
+    /// The client, as it was when it blocked. Its user's permissions may have changed since.
+    fn caller(&self) -> Caller {
+        Caller {
+            db: self.db,
+            protocol: self.protocol,
+            last_command: self.id.0,
+            ..Caller::of(self.client.clone())
+        }
+    }
+
     /// The redirect or error reply if one of the command's slots is no longer served here.
     fn redirect(&self, node: &Node) -> Option<String> {
         let moved_slot =
@@ -260,43 +273,6 @@ impl BlockedCommand {
         let map = node.cluster.slot_map.load();
         let route = map.route(*moved_slot, self.replica_ok, settings.cluster_require_full_coverage);
         route.error_reply(&self.client.viewpoint(settings))
-    }
-}
-
-/// The part of a connection's state that says whose command runs. A writer's connection takes on a
-/// blocked client's, which is cheaper than a connection for each wakeup.
-struct Identity {
-    client: Arc<Client>,
-    account: Option<Arc<Account>>,
-    permissions: CachedPermissions,
-    db: DbIndex,
-    last_command: u16,
-    last_write: ReplOffset,
-    receives_pushes: bool,
-}
-
-impl Identity {
-    fn of(wait: &BlockedCommand) -> Identity {
-        Identity {
-            client: wait.client.clone(),
-            account: wait.client.account.load_full(),
-            permissions: CachedPermissions::default(),
-            db: wait.db,
-            last_command: wait.id.0,
-            last_write: ReplOffset(0),
-            // Its reads must not be tracked as the writer's.
-            receives_pushes: false,
-        }
-    }
-
-    fn swap(&mut self, conn: &mut Conn) {
-        std::mem::swap(&mut self.client, &mut conn.client);
-        std::mem::swap(&mut self.account, &mut conn.account);
-        std::mem::swap(&mut self.permissions, &mut conn.permissions);
-        std::mem::swap(&mut self.db, &mut conn.db);
-        std::mem::swap(&mut self.last_command, &mut conn.last_command);
-        std::mem::swap(&mut self.last_write, &mut conn.last_write);
-        std::mem::swap(&mut self.receives_pushes, &mut conn.receives_pushes);
     }
 }
 
@@ -333,16 +309,16 @@ impl ExecutionContext<'_> {
         };
         let slots = slots_of(&mut indexes.iter().copied());
         let wait = Arc::new(BlockedCommand {
-            client: self.conn.client.clone(),
+            client: self.caller.client.clone(),
             id: request.id,
             required_slots: slots_of(&mut others.into_iter()),
             ack_target: None,
-            replica_ok: self.conn.readonly
+            replica_ok: self.caller.readonly
                 && request.flags.contains(Flags::READ)
                 && !request.flags.contains(Flags::WRITE),
             slots,
-            db: self.conn.db,
-            protocol: self.conn.protocol,
+            db: self.caller.db,
+            protocol: self.caller.protocol,
             deadline: wait_for.deadline,
             partial_reply: Mutex::new(partial_reply),
             retry: wait_for.retry_at.map(|at| (wait_for.keys.start, watch::Sender::new(at))),
@@ -364,7 +340,7 @@ impl ExecutionContext<'_> {
         } else if let Some(text) = wait.redirect(self.node) {
             wait.interrupt(&text, false);
         }
-        self.conn.blocked =
+        self.session.blocked =
             Some(Box::new(Blocked { wait, _registration: Some(registration), _pins: pins }));
     }
 
@@ -377,10 +353,7 @@ impl ExecutionContext<'_> {
         &mut self,
         locked: &mut Locked<'static>,
     ) -> Result<(), SlotContended> {
-        assert!(
-            self.conn.pending_effects.is_none(),
-            "blocked clients are served only after a transaction ends"
-        );
+        assert!(!self.unit.is_atomic(), "blocked clients are served only after a transaction ends");
         // While a master refuses or pauses writes, the keys stay ready for later.
         let mode = self.node.regions.gate().mode();
         if self.admission.role.is_master()
@@ -457,16 +430,19 @@ impl ExecutionContext<'_> {
         locked: &mut Locked<'static>,
         is_deleted: bool,
     ) -> Option<UnblockReply> {
-        let mut identity = Identity::of(wait);
+        let mut conn = Conn::local(wait.caller());
+        let mut unit = Unit::default();
         let mut reply = Reply::new(Vec::new(), wait.protocol);
-        identity.swap(self.conn);
-        let attempt = self.with_reply(&mut reply).try_blocked(wait, locked, is_deleted);
-        identity.swap(self.conn);
+        let ExecutionContext { worker, admission, effects, last_tick, .. } = self;
+        let attempt = ExecutionContext::new(
+            worker, &mut conn, &mut unit, admission, &mut reply, effects, last_tick,
+        )
+        .try_blocked(wait, locked, is_deleted);
         match attempt {
             Ok(true) => Some(UnblockReply {
                 bytes: reply.into_buffer(),
                 role: Some(self.admission.role),
-                executed_offset: Some(identity.last_write),
+                executed_offset: Some(conn.caller.last_write),
                 closes: false,
             }),
             Ok(false) => {
@@ -530,16 +506,16 @@ impl ExecutionContext<'_> {
             if role.is_managed() && role != self.admission.role {
                 return Err(CloseReason::Dropped);
             }
-            self.conn.pin_role(self.admission.role);
+            self.output.pin_role(self.admission.role);
         }
         match reply.executed_offset {
             Some(offset) => {
-                self.conn.has_written |= offset > ReplOffset(0);
-                self.conn.last_write = self.conn.last_write.max(offset);
+                self.output.has_written |= offset > ReplOffset(0);
+                self.caller.last_write = self.caller.last_write.max(offset);
             }
             None => self.count_unserved(&reply),
         }
-        self.conn.closing |= reply.closes;
+        self.session.closing |= reply.closes;
         if reply.closes && self.redirect_writer() {
             return Ok(());
         }
@@ -552,7 +528,7 @@ impl ExecutionContext<'_> {
     /// Updates the statistics for a command that was unblocked without being executed.
     fn count_unserved(&mut self, reply: &UnblockReply) {
         let stats = &self.worker.stats;
-        let counters = stats.command(usize::from(self.conn.last_command));
+        let counters = stats.command(usize::from(self.caller.last_command));
         stats.commands.add(1);
         counters.calls.add(1);
         if let Some(error) = reply.bytes.strip_prefix(b"-") {
@@ -563,22 +539,31 @@ impl ExecutionContext<'_> {
 }
 
 /// Blocks the connection until its writes have enough acknowledgements.
-pub(crate) fn wait_for_acks(conn: &mut Conn, ack_target: AckTarget, deadline: Option<UnixMillis>) {
-    wait_without_keys(conn, Some(ack_target), deadline);
+pub(crate) fn wait_for_acks(
+    caller: &Caller,
+    session: &mut ClientSession,
+    ack_target: AckTarget,
+    deadline: Option<UnixMillis>,
+) {
+    session.blocked = Some(wait_without_keys(caller, Some(ack_target), deadline));
 }
 
 /// Blocks a proxy client while its command runs at another node.
-pub(crate) fn wait_for_owner(conn: &mut Conn) {
-    wait_without_keys(conn, None, None);
+pub(crate) fn wait_for_owner(caller: &Caller, session: &mut ClientSession) {
+    session.blocked = Some(wait_without_keys(caller, None, None));
 }
 
-fn wait_without_keys(conn: &mut Conn, ack_target: Option<AckTarget>, deadline: Option<UnixMillis>) {
+fn wait_without_keys(
+    caller: &Caller,
+    ack_target: Option<AckTarget>,
+    deadline: Option<UnixMillis>,
+) -> Box<Blocked> {
     let wait = Arc::new(BlockedCommand {
-        client: conn.client.clone(),
-        id: CommandId(conn.last_command),
+        client: caller.client.clone(),
+        id: CommandId(caller.last_command),
         args: OwnedArgs::default(),
-        db: conn.db,
-        protocol: conn.protocol,
+        db: caller.db,
+        protocol: caller.protocol,
         deadline,
         slots: Vec::new(),
         required_slots: Vec::new(),
@@ -589,7 +574,7 @@ fn wait_without_keys(conn: &mut Conn, ack_target: Option<AckTarget>, deadline: O
         state: Mutex::default(),
     });
     wait.mark_blocked();
-    conn.blocked = Some(Box::new(Blocked { wait, _registration: None, _pins: Vec::new() }));
+    Box::new(Blocked { wait, _registration: None, _pins: Vec::new() })
 }
 
 /// Serves the clients blocked on ready keys in the locked slots, for callers without a connection.
@@ -597,20 +582,10 @@ fn wait_without_keys(conn: &mut Conn, ack_target: Option<AckTarget>, deadline: O
 /// # Errors
 /// See [`ExecutionContext::serve_blocked`].
 pub fn serve(worker: &Rc<Worker>, locked: &mut Locked<'static>) -> Result<(), SlotContended> {
-    let account = Some(worker.node.acl.superuser());
-    let mut conn = Conn::new(Client::for_master(), account, Waker::noop().clone());
+    let mut conn = Conn::local(Caller::for_replay(&worker.node, DbIndex(0)));
     let mut scratch = worker.take_scratch();
-    let scratch = &mut *scratch;
-    let result = ExecutionContext {
-        node: &worker.node,
-        worker,
-        conn: &mut conn,
-        admission: &Admission::new(&worker.node),
-        reply: &mut scratch.reply,
-        effects: &mut scratch.effects,
-        last_tick: &mut Ticks::now(),
-    }
-    .serve_blocked(locked);
+    let mut batch = Batch::new(worker, &mut conn, &mut scratch, Admission::new(&worker.node));
+    let result = batch.context().serve_blocked(locked);
     worker.node.tracking.flush();
     result
 }
@@ -642,7 +617,7 @@ pub async fn sleep(
     input: &mut Vec<u8>,
 ) -> Result<UnblockReply, CloseReason> {
     let node = &worker.node;
-    let blocked = conn.blocked.take().expect("the connection is blocked");
+    let blocked = conn.session.blocked.take().expect("the connection is blocked");
     let wait = &blocked.wait;
     let mut timeout = std::pin::pin!(async {
         sleep_until(wait.deadline).await;
@@ -659,13 +634,13 @@ pub async fn sleep(
         }
     };
     let mut acked = std::pin::pin!(acked);
-    let mailbox = conn.mailbox.clone();
+    let mailbox = conn.session.mailbox().clone();
     let mut is_disconnected = false;
     loop {
         tokio::select! {
             biased;
             () = wait.ended() => break,
-            () = mailbox.wait_for_message(), if conn.output_buffer.is_none() => {
+            () = mailbox.wait_for_message(), if conn.output.buffer.is_none() => {
                 // Blocked clients still receive push messages. These precede a reply that arrives
                 // concurrently.
                 if let Err(end) = deliver_pushes(worker, stream, conn).await {
@@ -698,7 +673,7 @@ pub async fn sleep(
         let no_reply =
             UnblockReply { bytes: Vec::new(), role: None, executed_offset: None, closes: true };
         // A peer that has only shut down its writes can still get an element popped meanwhile.
-        if wait.end(no_reply) || !conn.client.has_flag(mark::PROXY_LINK) {
+        if wait.end(no_reply) || !conn.caller.client.has_flag(mark::PROXY_LINK) {
             return Err(CloseReason::Closed);
         }
     }
@@ -734,7 +709,7 @@ async fn serve_socket(
     input: &mut Vec<u8>,
 ) -> bool {
     poll_fn(|context| {
-        if conn.output_buffer.is_some()
+        if conn.output.buffer.is_some()
             && let Poll::Ready(result) = output_buffer::poll(worker, stream, conn, context)
         {
             return Poll::Ready(result.is_ok());
@@ -743,7 +718,7 @@ async fn serve_socket(
         let read = ready!(poll_read_vec(stream, context, &mut scratch.read_buffer)).unwrap_or(0);
         input.extend_from_slice(&scratch.read_buffer);
         worker.stats.bytes_in.add(read as u64);
-        Poll::Ready(read > 0 && may_buffer(&worker.node, &conn.client, input))
+        Poll::Ready(read > 0 && may_buffer(&worker.node, &conn.caller.client, input))
     })
     .await
 }

@@ -16,8 +16,11 @@ use slotward_node_base::services::observe::LogThresholds;
 use slotward_resp::{Args, Reply};
 use slotward_types::{Slot, UnixMillis};
 
-use crate::execution::conn::Conn;
+use crate::execution::caller::Caller;
+use crate::execution::output::Output;
 use crate::execution::script::ScriptInvocation;
+use crate::execution::session::ClientSession;
+use crate::execution::unit::Unit;
 use crate::execution::worker::Worker;
 use crate::node::Node;
 use crate::node::live::LiveSettings;
@@ -106,8 +109,14 @@ impl NodeCommand {
 pub struct NodeCall<'c> {
     /// The arguments, starting with the command name. The arity has been checked.
     pub argv: Args<'c>,
-    /// The calling connection.
-    pub conn: &'c mut Conn,
+    /// Whose command runs.
+    pub caller: &'c mut Caller,
+    /// The caller's modes, such as `MULTI`.
+    pub session: &'c mut ClientSession,
+    /// The command, transaction or script that this is a part of.
+    pub unit: &'c mut Unit,
+    /// What the replies depend on.
+    pub output: &'c mut Output,
     /// The node.
     pub node: &'c Arc<Node>,
     /// The worker that the connection belongs to.
@@ -151,7 +160,7 @@ impl NodeCall<'_> {
 
     /// Whether a `no`/`yes`/`local` setting permits this connection.
     pub fn is_allowed(&self, setting: &str) -> bool {
-        setting == "yes" || (setting == "local" && self.conn.client.is_local())
+        setting == "yes" || (setting == "local" && self.caller.client.is_local())
     }
 
     /// In a script, adds these slots to its locks. If one is not free, the call asks for it and never
@@ -216,7 +225,7 @@ impl NodeCall<'_> {
 
     /// Propagates the keys that this view has expired to replicas and the AOF.
     pub fn propagate_expired(&mut self, view: &mut Db<'_>) {
-        match &mut self.conn.pending_effects {
+        match &mut self.unit.pending_effects {
             // Keep the deletions in order among the effects of the transaction, which may have
             // swapped databases.
             Some(pending) => {

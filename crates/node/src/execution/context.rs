@@ -10,8 +10,12 @@ use slotward_resp::Reply;
 use slotward_types::Slot;
 
 use crate::execution::admission::Admission;
+use crate::execution::caller::Caller;
 use crate::execution::conn::Conn;
+use crate::execution::output::Output;
 use crate::execution::script;
+use crate::execution::session::ClientSession;
+use crate::execution::unit::Unit;
 use crate::execution::worker::Worker;
 use crate::node::Node;
 
@@ -21,8 +25,14 @@ pub struct ExecutionContext<'t> {
     pub node: &'t Arc<Node>,
     /// The worker.
     pub worker: &'t Rc<Worker>,
-    /// The connection.
-    pub conn: &'t mut Conn,
+    /// Whose command runs.
+    pub caller: &'t mut Caller,
+    /// The caller's modes, such as `MULTI`.
+    pub session: &'t mut ClientSession,
+    /// The command, transaction or script that this is a part of.
+    pub unit: &'t mut Unit,
+    /// What the replies depend on.
+    pub output: &'t mut Output,
     /// The batch's admission state.
     pub admission: &'t Admission,
     /// The reply buffer.
@@ -90,13 +100,43 @@ pub enum Wait {
     FanOut,
 }
 
-impl ExecutionContext<'_> {
+impl<'t> ExecutionContext<'t> {
+    /// The context for a command of `conn`.
+    #[inline(always)]
+    pub(crate) fn new(
+        worker: &'t Rc<Worker>,
+        conn: &'t mut Conn,
+        unit: &'t mut Unit,
+        admission: &'t Admission,
+        reply: &'t mut Reply,
+        effects: &'t mut Effects,
+        last_tick: &'t mut Ticks,
+    ) -> ExecutionContext<'t> {
+        let Conn { caller, session, output, .. } = conn;
+        let node = &worker.node;
+        ExecutionContext {
+            node,
+            worker,
+            caller,
+            session,
+            unit,
+            output,
+            admission,
+            reply,
+            effects,
+            last_tick,
+        }
+    }
+
     /// The same context with another reply buffer.
     pub(super) fn with_reply<'r>(&'r mut self, reply: &'r mut Reply) -> ExecutionContext<'r> {
         ExecutionContext {
             node: self.node,
             worker: self.worker,
-            conn: self.conn,
+            caller: self.caller,
+            session: self.session,
+            unit: self.unit,
+            output: self.output,
             admission: self.admission,
             reply,
             effects: self.effects,

@@ -20,7 +20,7 @@ impl ExecutionContext<'_> {
     /// Executes one command as far as possible without waiting.
     #[inline]
     pub fn run(&mut self, prepared: &PreparedCommand, argv: Args<'_>, slots: &[Slot]) -> Flow {
-        if self.conn.proxy.is_some()
+        if self.session.proxy.is_some()
             && let Some(flow) = self.intercept(prepared, argv, slots)
         {
             return flow;
@@ -29,14 +29,14 @@ impl ExecutionContext<'_> {
             return self.reject_unknown(prepared.lookup(), argv);
         };
         let request = prepared.request(self.node, id, argv, slots);
-        self.conn.last_command = id.0;
+        self.caller.last_command = id.0;
         self.worker.stats.last_command.store(id.0 + 1, Ordering::Relaxed);
         // Staged writes keep their slots locked, which a slow command must not prolong.
         if argv.len() > request.info.fast_argc_max {
             self.append_staged();
         }
         let attempt =
-            if self.conn.transaction.is_some() && !request.flags.contains(Flags::NOT_QUEUED) {
+            if self.session.transaction.is_some() && !request.flags.contains(Flags::NOT_QUEUED) {
                 self.enqueue(&request)
             } else {
                 self.dispatch(&request, prepared)
@@ -124,18 +124,18 @@ impl ExecutionContext<'_> {
     /// Runs a node command if it can reply at once. A module's command always takes the async path.
     #[inline(never)]
     fn run_other_command(&mut self, request: &Request<'_>) -> Result<Flow, Stop> {
-        let was_asking = self.conn.asking;
+        let was_asking = self.session.asking;
         let admitted = self.admit(Origin::Client, request)?;
         let Exec::Node(handler) = request.info.exec else {
             return Ok(Flow::Wait(Wait::Module));
         };
         // Routing has used up `ASKING`, but runs again if the command is stopped here.
         let ready = self.check_locked(admitted, &mut Locked::new()).inspect_err(|stop| {
-            self.conn.asking |= was_asking && !matches!(stop, Stop::Reject(..));
+            self.session.asking |= was_asking && !matches!(stop, Stop::Reject(..));
         })?;
         let may_wait = !matches!(handler, Handler::Immediate(_));
         if request.flags.accesses_data() || (may_wait && !request.flags.contains(Flags::STALE)) {
-            self.conn.pin_role(self.admission.role);
+            self.output.pin_role(self.admission.role);
         }
         let reply_start = self.reply.len();
         let outcome = match handler {
@@ -145,7 +145,7 @@ impl ExecutionContext<'_> {
         };
         let Some(outcome) = outcome else { return Ok(Flow::Wait(Wait::Node)) };
         // `EXEC` replies later, once the transaction has run.
-        if std::mem::take(&mut self.conn.exec_requested) {
+        if std::mem::take(&mut self.unit.exec_requested) {
             return Ok(Flow::Wait(Wait::Exec));
         }
         self.commit_node_call(ready, reply_start, outcome);

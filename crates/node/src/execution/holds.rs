@@ -25,7 +25,7 @@ impl ExecutionContext<'_> {
     pub(super) fn is_held(&self, request: &Request<'_>) -> bool {
         let Request { id, info, argv, .. } = *request;
         let runs_here = match info.exec {
-            _ if self.conn.transaction.is_some() => info.flags.contains(Flags::RUNS_QUEUE),
+            _ if self.session.transaction.is_some() => info.flags.contains(Flags::RUNS_QUEUE),
             Exec::Data(_) | Exec::Module(_) => true,
             // Such a command locks one slot at a time, so its duration predicts nothing.
             Exec::Node(Handler::Async(_) | Handler::ImmediateOrAsync(..)) => {
@@ -34,7 +34,7 @@ impl ExecutionContext<'_> {
             // Scripts have their own history.
             Exec::Node(_) | Exec::Script(_) | Exec::Container => false,
         };
-        let was_slow = self.conn.slow_command.is_some_and(|(slow_id, ended_at)| {
+        let was_slow = self.session.slow_command.is_some_and(|(slow_id, ended_at)| {
             slow_id == id
                 && clock::ticks_to_micros(Ticks::now().since(ended_at)) < SLOW_COMMAND_TTL_MICROS
         });
@@ -60,7 +60,7 @@ impl ExecutionContext<'_> {
         self.inspect_keys(request, locked, |db, key| bytes += db.stored_bytes(key));
         if bytes >= LARGE_BYTES_MIN {
             // The next attempt can then wait without queueing for the slots.
-            self.conn.slow_command = Some((request.id, Ticks::now()));
+            self.session.slow_command = Some((request.id, Ticks::now()));
         }
         bytes >= LARGE_BYTES_MIN
     }
@@ -81,7 +81,7 @@ impl ExecutionContext<'_> {
         }
         let policy = ExpiryPolicy::Ignore;
         let limits = &admission.live.data.limits;
-        let mut db = Db::new(node.keyspace, locked, self.conn.db, admission.now, policy, limits);
+        let mut db = Db::new(node.keyspace, locked, self.caller.db, admission.now, policy, limits);
         for key in indexes.into_iter().map(|index| node.keyspace.key(&request.argv[index])) {
             if db.holds(key.slot) {
                 visit(&mut db, &key);

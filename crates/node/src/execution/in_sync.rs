@@ -9,9 +9,8 @@
 //! **Invariant:** any data returned to a connection in this mode is in the log of whichever node is
 //! promoted.
 
-use std::borrow::Cow;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering, fence};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
 use slotward_failover::HighWater;
@@ -22,7 +21,7 @@ use slotward_resp::decode_value;
 use slotward_topology::Member;
 use slotward_types::{Epoch, Millis, ReplOffset};
 
-use crate::execution::conn::{CloseReason, Conn};
+use crate::execution::caller::Caller;
 use crate::execution::successor_lag::SuccessorLag;
 use crate::execution::worker::Worker;
 use crate::node::Node;
@@ -37,8 +36,6 @@ const ASK_UNCONFIRMED: &str = "TRYAGAIN not all in-sync replicas know yet that t
 /// The error for writes on an unmanaged node, which has no in-sync set.
 pub const NO_IN_SYNC_SET: &str =
     "ERR insync needs sentinels: they know who may succeed this master, and must have its writes";
-/// An offset that stands for the whole log.
-const WHOLE_LOG: ReplOffset = ReplOffset(u64::MAX);
 
 /// Which replies wait for the in-sync set (`CLIENT WRITE-ACKS`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
@@ -133,7 +130,7 @@ impl InSync {
         (high_water.mark().min(log_end), high_water.required_replicas().len())
     }
 
-    fn is_behind(&self, reply_offset: ReplOffset) -> bool {
+    pub(super) fn is_behind(&self, reply_offset: ReplOffset) -> bool {
         self.acked_offset.load(Ordering::SeqCst) < reply_offset.0
     }
 
@@ -156,7 +153,7 @@ impl InSync {
     }
 }
 
-impl Conn {
+impl Caller {
     /// Sets the connection's `CLIENT WRITE-ACKS` mode.
     pub fn set_write_acks(&mut self, node: &Node, acks: WriteAcks) {
         let is_in_sync = acks == WriteAcks::InSync;
@@ -165,69 +162,15 @@ impl Conn {
         }
         self.write_acks = acks;
     }
-
-    /// Recomputes whether replies wait for the in-sync set.
-    #[inline]
-    pub fn refresh_ack_mode(&mut self, role: RoleWord, default_in_sync: bool) {
-        let enabled = match self.write_acks {
-            WriteAcks::Default => default_in_sync,
-            WriteAcks::Async => false,
-            WriteAcks::InSync => true,
-        };
-        // A replica may expose writes that its master has not acknowledged yet.
-        self.awaits_in_sync = enabled && role.is_in_shard() && role.is_master();
-    }
-
-    /// Records that a reply depends on the log up to `end`; `None` means all of it.
-    #[inline]
-    pub(crate) fn depend_on_log(&mut self, end: Option<ReplOffset>) {
-        self.reply_offset = self.reply_offset.max(end.unwrap_or(WHOLE_LOG));
-    }
-
-    /// Records that an async command's reply depends on the whole log, in this role. Earlier
-    /// dependencies were cleared when the preceding replies were flushed. In async mode such a
-    /// reply may outlast the role.
-    pub(crate) fn depend_on_whole_log(&mut self, role: RoleWord) {
-        if self.awaits_in_sync {
-            self.pin_role_in_slot(role);
-        }
-        self.depend_on_log(None);
-    }
-
-    /// Whether the pending replies expose data, unlike those of `PING` or `INFO`.
-    #[inline]
-    pub(crate) fn exposes_data(&self) -> bool {
-        self.pending_replies.is_some() || self.reply_offset > ReplOffset(0)
-    }
-
-    /// The offset that the in-sync set must reach before pending replies are sent; `None` if there
-    /// is nothing to wait for.
-    #[inline]
-    pub(crate) fn awaited_offset(&mut self, node: &Node) -> Option<ReplOffset> {
-        let reply_offset = std::mem::take(&mut self.reply_offset);
-        if !self.awaits_in_sync || reply_offset == ReplOffset(0) {
-            return None;
-        }
-        // A joining replica must catch up to the log end read after it was registered here. Either
-        // we see its registration, or that read sees our write.
-        fence(Ordering::SeqCst);
-        Some(reply_offset.min(node.replication.offset()))
-            .filter(|reply_offset| node.in_sync.is_behind(*reply_offset))
-    }
 }
 
-/// Waits until the in-sync set reaches `reply_offset`. Returns the replies to send, replaced by
-/// errors on timeout. `reply_role` is the role they were produced in; the caller checks that it still
-/// holds.
-///
-/// # Errors
-/// If the replies time out and cannot be replaced by errors.
-pub(crate) async fn wait_confirmed<'r>(
+/// Waits until the in-sync set reaches `reply_offset`. Returns `false` after a timeout. `reply_role` is
+/// the role that the replies were produced in; the caller checks that it still holds.
+pub(super) async fn wait_confirmed(
     worker: &Worker,
     reply_offset: ReplOffset,
     reply_role: Option<RoleWord>,
-    replies: &'r [u8],
-) -> Result<Cow<'r, [u8]>, CloseReason> {
+) -> bool {
     let node = &worker.node;
     let started_at = clock::boot_now();
     node.in_sync.waiters.fetch_add(1, Ordering::SeqCst);
@@ -250,14 +193,11 @@ pub(crate) async fn wait_confirmed<'r>(
     };
     let is_confirmed = node.held_replies.wait_for(&worker.reply_waiters, verdict).await;
     node.in_sync.waiters.fetch_sub(1, Ordering::SeqCst);
-    if is_confirmed {
-        return Ok(Cow::Borrowed(replies));
-    }
-    replace_with_errors(replies).map(Cow::Owned).ok_or(CloseReason::Dropped)
+    is_confirmed
 }
 
 /// Replaces each non-error reply with an error. Push messages are unchanged.
-fn replace_with_errors(mut replies: &[u8]) -> Option<Vec<u8>> {
+pub(super) fn replace_with_errors(mut replies: &[u8]) -> Option<Vec<u8>> {
     let mut out = Vec::new();
     while !replies.is_empty() {
         let (_, len) = decode_value(replies).ok()??;

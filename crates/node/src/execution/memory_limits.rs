@@ -65,7 +65,7 @@ impl ExecutionContext<'_> {
     #[inline]
     pub(crate) fn check_script_effects(&self, flags: Flags) -> Result<(), CmdError> {
         let live = &self.admission.live;
-        let bytes = self.conn.pending_effects.as_ref().map_or(0, PendingEffects::bytes);
+        let bytes = self.unit.pending_effects.as_ref().map_or(0, PendingEffects::bytes);
         if bytes > live.atomic_memory_limit.bytes
             && (flags.contains(Flags::DENYOOM) || flags.contains(Flags::MAY_REPLICATE))
             && !self.admission.is_replay()

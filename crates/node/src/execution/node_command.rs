@@ -5,7 +5,6 @@ use std::task::{Context, Poll, Waker};
 
 use slotward_commands::Flags;
 use slotward_keyspace::Locked;
-use slotward_node_base::platform::stream::Stream;
 use slotward_node_base::platform::working_memory;
 
 use crate::execution::batch::Batch;
@@ -19,11 +18,7 @@ use crate::node::cluster_change::ConflictRetry;
 type ExclusiveHandler = fn(&mut NodeCall<'_>) -> CommandResult;
 
 /// Runs a parked node command. Returns `false` if it must be admitted again.
-pub(super) async fn run(
-    batch: &mut Batch<'_>,
-    stream: &Stream,
-    request: &Request<'_>,
-) -> Result<bool, CloseReason> {
+pub(super) async fn run(batch: &mut Batch<'_>, request: &Request<'_>) -> Result<bool, CloseReason> {
     let node = &batch.worker.node;
     let Exec::Node(handler) = request.info.exec else { unreachable!("not a node command") };
     let mut is_done = match handler {
@@ -33,8 +28,8 @@ pub(super) async fn run(
     if !is_done {
         // This may be slow, so flush earlier replies first.
         match request.flags.contains(Flags::READ) {
-            true => batch.flush_before_query(stream).await?,
-            false => batch.flush(stream).await?,
+            true => batch.flush_before_query().await?,
+            false => batch.flush().await?,
         }
         batch.refresh_admission()?;
         is_done = match handler {
@@ -46,7 +41,7 @@ pub(super) async fn run(
         };
         batch.record_query_reply();
         if request.flags.accesses_data() && !batch.context().has_entry_handed_over() {
-            batch.conn.depend_on_whole_log(batch.admission.role);
+            batch.conn.output.depend_on_whole_log(batch.admission.role);
         }
     }
     if is_done && request.writes() && matches!(handler, Handler::Exclusive(_)) {
@@ -55,7 +50,7 @@ pub(super) async fn run(
     // The command may have made any key ready (`SWAPDB`). So may a suspended script, which only a
     // write should wait for.
     if node.keyspace.has_ready() && (request.writes() || !node.barrier.has_long_guards()) {
-        batch.conn.unserved_slots = node.keyspace.ready_slots();
+        batch.unit.unserved_slots = node.keyspace.ready_slots();
     }
     batch.refresh_admission()?;
     Ok(is_done)
@@ -85,7 +80,7 @@ fn try_exclusive(batch: &mut Batch<'_>, request: &Request<'_>, handler: Exclusiv
         let reply_start = context.reply.len();
         let outcome = handler(&mut context.node_call(ready, None));
         // A cluster change needs the sentinels, so it starts again on the async path.
-        if context.conn.cluster_change.take().is_some() {
+        if context.unit.cluster_change.take().is_some() {
             context.reply.truncate(reply_start);
             return false;
         }
@@ -119,8 +114,9 @@ async fn run_exclusive(
             Ok(Err(stop)) => return batch.context().reject_or_wait(request.id, stop).is_done(),
             Err(busy) => return batch.context().reject(request.id, busy).is_done(),
         }
-        let Some(change) = batch.conn.cluster_change.take() else { return true };
-        let Err(refusal) = node.cluster.control.change_for(&batch.conn.client, *change).await
+        let Some(change) = batch.unit.cluster_change.take() else { return true };
+        let Err(refusal) =
+            node.cluster.control.change_for(&batch.conn.caller.client, *change).await
         else {
             return true;
         };
@@ -154,7 +150,7 @@ impl ExecutionContext<'_> {
             Handler::Script(_) => unreachable!("script handlers are mapped to Exec::Script"),
         };
         if ready.request().flags.accesses_data() {
-            self.conn.depend_on_whole_log(self.admission.role);
+            self.output.depend_on_whole_log(self.admission.role);
         }
         self.end_node_call(ready, reply_start, outcome)
     }

@@ -41,7 +41,7 @@ impl ExecutionContext<'_> {
             return;
         }
         // A script was sent to monitors before it ran, and a blocked command when it blocked.
-        let was_blocked = self.conn.mailbox.client().id != self.conn.client.id;
+        let was_blocked = self.session.mailbox().client().id != self.caller.client.id;
         if !was_blocked && !info.flags.contains(Flags::SKIP_MONITOR) {
             self.feed_monitors(id, argv);
         }
@@ -59,7 +59,7 @@ impl ExecutionContext<'_> {
         ];
         for (index, (threshold, max_entries)) in limits.into_iter().enumerate() {
             if u64::try_from(threshold).is_ok_and(|threshold| costs[index] >= threshold) {
-                let client = &self.conn.client;
+                let client = &self.caller.client;
                 let name = client.names.lock().name.clone();
                 let at_s = clock::unix_now().0 / 1000;
                 let sender = Sender { at_s, address: &client.address(), name: &name };
@@ -84,15 +84,15 @@ impl ExecutionContext<'_> {
         if self.node.commands.info(id).flags.contains(Flags::ADMIN) {
             return;
         }
-        let client = &self.conn.client;
+        let client = &self.caller.client;
         let origin = match self.effects.is_scripted() {
-            true => format!("{} lua", self.conn.db.0),
+            true => format!("{} lua", self.caller.db.0),
             false if client.has_flag(mark::UNIX) => {
                 let address = client.address();
                 let path = address.strip_suffix(":0").unwrap_or(&address);
-                format!("{} unix:{path}", self.conn.db.0)
+                format!("{} unix:{path}", self.caller.db.0)
             }
-            false => format!("{} {}", self.conn.db.0, client.address()),
+            false => format!("{} {}", self.caller.db.0, client.address()),
         };
         self.node.observe.monitors.broadcast(
             &self.node.pubsub,
@@ -100,7 +100,7 @@ impl ExecutionContext<'_> {
             row.secrets.redacted(argv),
         );
         // Apply backpressure to a client that produces lines faster than monitors read them.
-        self.conn.has_published = true;
+        self.output.has_published = true;
     }
 
     /// Returns the indexes of the key arguments; none if the command is malformed.

@@ -122,7 +122,7 @@ impl OutputBuffer {
     }
 
     /// Whether the client may be waiting to send more before it reads.
-    fn is_stalled(&self, worker: &Worker) -> bool {
+    pub(super) fn is_stalled(&self, worker: &Worker) -> bool {
         match worker.node.live.load().exceeded_client_limit() {
             Some(_) => self.stalled_for >= STALL_TIMEOUT_OVER_LIMIT,
             None => self.stalled_for >= STALL_TIMEOUT,
@@ -180,7 +180,7 @@ impl Conn {
     /// The output buffer limit of this connection's class.
     fn output_limit(&self, worker: &Worker) -> BufferLimit {
         let live = worker.node.live.load();
-        match self.client.has_flag(mark::SUBSCRIBED) {
+        match self.caller.client.has_flag(mark::SUBSCRIBED) {
             true => live.settings.client_output_buffer_limit.pubsub,
             false => live.output_limit,
         }
@@ -188,22 +188,22 @@ impl Conn {
 
     /// Writes buffered output without blocking. Returns whether the buffer is now empty.
     fn write_buffered(&mut self, worker: &Worker, stream: &Stream) -> Result<bool, CloseReason> {
-        let Some(output) = &mut self.output_buffer else { return Ok(true) };
+        let Some(output) = &mut self.output.buffer else { return Ok(true) };
         if output.reply_role.is_some_and(|reply_role| !worker.node.role.may_reply(reply_role)) {
             return Err(CloseReason::Dropped);
         }
         let written = output.write(worker, stream).map_err(|_| CloseReason::Closed)?;
         if written > 0 {
-            self.client.bytes_out.add(written as u64);
+            self.caller.client.bytes_out.add(written as u64);
             output.stalled_for = Duration::ZERO;
         }
-        output.publish_usage(&self.client);
+        output.publish_usage(&self.caller.client);
         let remaining = output.pending_bytes;
         let since = output.started_at;
         if remaining == 0 {
-            self.output_buffer = None;
+            self.output.buffer = None;
             record_output_latency(worker, since);
-            self.client.soft_limit_since.store(0, Ordering::Relaxed);
+            self.caller.client.soft_limit_since.store(0, Ordering::Relaxed);
         }
         Ok(remaining == 0)
     }
@@ -211,19 +211,21 @@ impl Conn {
     /// Closes a client that exceeds its output buffer limit.
     fn check_output_limit(&mut self, worker: &Worker) -> Result<(), CloseReason> {
         let limit = self.output_limit(worker);
-        if self.client.is_killed() {
+        if self.caller.client.is_killed() {
             return Err(CloseReason::Closed);
         }
-        let unread = self.output_buffer.as_ref().map_or(0, |output| output.pending_bytes);
-        if self.account.is_none() && unread > UNAUTHENTICATED_BYTES_MAX {
+        let unread = self.output.buffer.as_ref().map_or(0, |output| output.pending_bytes);
+        if self.caller.account.is_none() && unread > UNAUTHENTICATED_BYTES_MAX {
             return Err(CloseReason::Dropped);
         }
-        if self.client.exceeds_output_limit(&limit) {
+        if self.caller.client.exceeds_output_limit(&limit) {
             record_output_latency(
                 worker,
-                self.output_buffer.as_ref().and_then(|output| output.started_at),
+                self.output.buffer.as_ref().and_then(|output| output.started_at),
             );
-            self.client.kill_for_output_limit(&worker.node.stats, "it does not read its replies");
+            self.caller
+                .client
+                .kill_for_output_limit(&worker.node.stats, "it does not read its replies");
             return Err(CloseReason::Closed);
         }
         Ok(())
@@ -263,8 +265,8 @@ pub(crate) fn enqueue<'r>(
     parts: impl Iterator<Item = Part<'r>>,
     reply_role: Option<RoleWord>,
 ) -> Result<(), CloseReason> {
-    let is_shared_link = conn.is_shared_link();
-    let output = conn.output_buffer.get_or_insert_default();
+    let is_shared_link = conn.session.is_shared_link();
+    let output = conn.output.buffer.get_or_insert_default();
     output.started_at.get_or_insert_with(Instant::now);
     if let (Some(old_role), Some(new_role)) = (output.reply_role, reply_role)
         && old_role != new_role
@@ -278,7 +280,7 @@ pub(crate) fn enqueue<'r>(
     let bytes_max = memory_limits::output_limit(&worker.node, &worker.node.live.load()).bytes;
     // Shared strings may take no additional memory. Backpressure bounds the output of a shared link.
     if backlog.min(memory::allocated() as usize) > bytes_max && !is_shared_link {
-        conn.client.kill_for_output_limit(
+        conn.caller.client.kill_for_output_limit(
             &worker.node.stats,
             "its unread replies exceed the memory limit",
         );
@@ -292,7 +294,7 @@ pub(crate) fn enqueue<'r>(
             None => output.put(part),
         }
     }
-    output.publish_usage(&conn.client);
+    output.publish_usage(&conn.caller.client);
     drop(copying);
     match conn.write_buffered(worker, stream)? {
         true => Ok(()),
@@ -305,37 +307,24 @@ pub(crate) fn enqueue<'r>(
 }
 
 /// Waits until the output is drained, or the client stalls and reading must resume.
-#[inline]
-pub(crate) async fn apply_backpressure(
-    worker: &Worker,
-    stream: &Stream,
-    conn: &mut Conn,
-) -> Result<(), CloseReason> {
-    // Boxed to keep the connection's future small.
-    match conn.output_buffer.as_ref().is_some_and(|output| !output.is_stalled(worker)) {
-        true => Box::pin(drain_until_stalled(worker, stream, conn)).await,
-        false => Ok(()),
-    }
-}
-
-async fn drain_until_stalled(
+pub(super) async fn drain_until_stalled(
     worker: &Worker,
     stream: &Stream,
     conn: &mut Conn,
 ) -> Result<(), CloseReason> {
     loop {
-        let unsent_before = conn.client.unsent_bytes();
+        let unsent_before = conn.caller.client.unsent_bytes();
         match conn.wait_buffered(worker, stream, STALL_TIMEOUT).await? {
             Some(true) => return Ok(()),
             Some(false) => conn.check_output_limit(worker)?,
             // An entry reads its links whatever it has left to send, so waiting cannot deadlock.
-            None if conn.is_shared_link() => conn.check_output_limit(worker)?,
+            None if conn.session.is_shared_link() => conn.check_output_limit(worker)?,
             None => {
-                let is_reading = conn.client.unsent_bytes() < unsent_before;
-                let Some(output) = &mut conn.output_buffer else { return Ok(()) };
+                let is_reading = conn.caller.client.unsent_bytes() < unsent_before;
+                let Some(output) = &mut conn.output.buffer else { return Ok(()) };
                 output.stalled_for =
                     if is_reading { Duration::ZERO } else { output.stalled_for + STALL_TIMEOUT };
-                output.publish_usage(&conn.client);
+                output.publish_usage(&conn.caller.client);
                 if output.is_stalled(worker) {
                     // Record the latency now: the client may never read.
                     record_output_latency(worker, output.started_at);
@@ -349,7 +338,7 @@ async fn drain_until_stalled(
 
 /// Writes all buffered output. Call before a connection closes or is handed over.
 pub async fn drain(worker: &Worker, stream: &Stream, conn: &mut Conn) -> Result<(), CloseReason> {
-    while conn.output_buffer.is_some() {
+    while conn.output.buffer.is_some() {
         conn.check_output_limit(worker)?;
         conn.wait_buffered(worker, stream, LIMIT_CHECK_INTERVAL).await?;
     }
@@ -363,7 +352,7 @@ pub fn poll(
     conn: &mut Conn,
     context: &mut Context<'_>,
 ) -> Poll<Result<(), CloseReason>> {
-    while conn.output_buffer.is_some() {
+    while conn.output.buffer.is_some() {
         std::task::ready!(stream.poll_writable(context)).map_err(|_| CloseReason::Closed)?;
         conn.write_buffered(worker, stream)?;
     }

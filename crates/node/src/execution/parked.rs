@@ -6,7 +6,6 @@ use std::future::Future;
 use slotward_commands::{CommandLookup, Flags};
 use slotward_keyspace::Locked;
 use slotward_node_base::platform::barrier::BarrierGuard;
-use slotward_node_base::platform::stream::Stream;
 use slotward_node_base::platform::working_memory;
 use slotward_node_base::services::clients::mark;
 use slotward_node_base::services::pause::Paused;
@@ -62,13 +61,12 @@ impl<'a> ParkedCommand<'a> {
 /// be retried.
 pub(crate) async fn wait(
     batch: &mut Batch<'_>,
-    stream: &Stream,
     buffer: &[u8],
     index: usize,
     wait: Wait,
 ) -> Result<bool, CloseReason> {
     if batch.context().reject_if_link_would_stall(&wait) {
-        batch.conn.loads = None;
+        batch.unit.release_values();
         return Ok(true);
     }
     match wait {
@@ -82,9 +80,9 @@ pub(crate) async fn wait(
                 None => Ok(true),
             }
         }
-        Wait::Forward => batch.forward(stream).await.map(|()| false),
+        Wait::Forward => batch.forward().await.map(|()| false),
         Wait::FanOut => {
-            batch.flush(stream).await?;
+            batch.flush().await?;
             batch.refresh_admission()?;
             let command = ParkedCommand::take(batch, buffer, index);
             let is_done = run_across_shards(batch, &command.request()).await;
@@ -108,10 +106,10 @@ pub(crate) async fn wait(
         Wait::Pause { may_write } => {
             // A maintenance notification must precede the pause that it announces.
             deliver_pending(batch.worker);
-            batch.flush(stream).await?;
-            batch.conn.client.set_flag(mark::BLOCKED, true);
+            batch.flush().await?;
+            batch.conn.caller.client.set_flag(mark::BLOCKED, true);
             batch.worker.node.pause.wait(may_write).await;
-            batch.conn.client.set_flag(mark::BLOCKED, false);
+            batch.conn.caller.client.set_flag(mark::BLOCKED, false);
             if is_blocked_client_gone(batch, index) {
                 return Err(CloseReason::Closed);
             }
@@ -119,12 +117,12 @@ pub(crate) async fn wait(
             Ok(false)
         }
         Wait::Barrier => {
-            batch.flush(stream).await?;
+            batch.flush().await?;
             batch.worker.node.barrier.wait_for_release().await;
             batch.refresh_admission().map(|()| false)
         }
         Wait::Snapshot(reference) => {
-            batch.flush(stream).await?;
+            batch.flush().await?;
             snapshot_refs::wait(&batch.worker.node, reference, || false).await;
             batch.refresh_admission().map(|()| false)
         }
@@ -132,18 +130,18 @@ pub(crate) async fn wait(
             batch.worker.node.replication.read_order.wait().await;
             batch.refresh_admission().map(|()| false)
         }
-        Wait::Load => batch.wait_for_values(stream, buffer, index).await,
-        Wait::FreeMemory => batch.wait_for_memory(stream).await.map(|()| false),
+        Wait::Load => batch.wait_for_values(buffer, index).await,
+        Wait::FreeMemory => batch.wait_for_memory().await.map(|()| false),
         Wait::Exec => {
             if batch.worker.node.pause.data_mode() != Paused::Nothing {
                 deliver_pending(batch.worker);
-                batch.flush(stream).await?;
+                batch.flush().await?;
             }
             transaction::exec(batch).await
         }
         Wait::Node => {
             let command = ParkedCommand::take(batch, buffer, index);
-            let result = node_command::run(batch, stream, &command.request()).await;
+            let result = node_command::run(batch, &command.request()).await;
             command.restore(batch);
             result
         }
@@ -155,9 +153,9 @@ fn is_blocked_client_gone(batch: &Batch<'_>, index: usize) -> bool {
     let CommandLookup::Command(id) = batch.scratch.group[index].lookup() else { return false };
     let flags = batch.worker.node.commands.info(id).flags;
     flags.contains(Flags::BLOCKING.union(Flags::WRITE))
-        && batch.conn.transaction.is_none()
-        && !batch.conn.client.has_flag(mark::PROXY_LINK)
-        && batch.conn.client.has_hung_up()
+        && batch.conn.session.transaction.is_none()
+        && !batch.conn.caller.client.has_flag(mark::PROXY_LINK)
+        && batch.conn.caller.client.has_hung_up()
 }
 
 /// Runs a proxy client's command over all shards. Returns whether it is done.

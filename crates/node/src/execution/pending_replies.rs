@@ -20,20 +20,22 @@ pub struct PendingReplyCount(Rc<Cell<usize>>);
 
 /// Counts one connection as having pending replies, until dropped.
 #[derive(Debug)]
-pub struct PendingReplies {
+pub(crate) struct PendingReplies {
     /// The role under which the replies were produced.
     pub role: RoleWord,
-    count: PendingReplyCount,
+    count: Option<PendingReplyCount>,
+}
+
+impl PendingReplies {
+    /// Adds one to `count`, if the replies are for a socket.
+    #[inline]
+    pub(super) fn new(role: RoleWord, count: Option<PendingReplyCount>) -> PendingReplies {
+        count.iter().for_each(|count| count.0.update(|count| count + 1));
+        PendingReplies { role, count }
+    }
 }
 
 impl PendingReplyCount {
-    /// Counts one more connection.
-    #[inline]
-    pub fn add(&self, role: RoleWord) -> PendingReplies {
-        self.0.update(|count| count + 1);
-        PendingReplies { role, count: self.clone() }
-    }
-
     /// Whether no replies are pending.
     pub fn is_zero(&self) -> bool {
         self.0.get() == 0
@@ -56,7 +58,7 @@ impl PendingReplyCount {
 impl Drop for PendingReplies {
     #[inline]
     fn drop(&mut self) {
-        self.count.0.update(|count| count - 1);
+        self.count.iter().for_each(|count| count.0.update(|count| count - 1));
     }
 }
 
@@ -74,7 +76,7 @@ mod tests {
     #[test]
     fn waits_for_a_yielding_connection() {
         let count = PendingReplyCount::default();
-        let owed = count.add(RoleView::new(true).load());
+        let owed = PendingReplies::new(RoleView::new(true).load(), Some(count.clone()));
         run(async {
             tokio::task::spawn_local(async move {
                 for _ in 0..YIELD_ROUNDS / 2 {
@@ -90,7 +92,7 @@ mod tests {
     #[test]
     fn wait_times_out() {
         let count = PendingReplyCount::default();
-        let _stuck = count.add(RoleView::new(true).load());
+        let _stuck = PendingReplies::new(RoleView::new(true).load(), Some(count.clone()));
         run(count.drained());
         assert!(!count.is_zero());
     }

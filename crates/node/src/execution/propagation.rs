@@ -20,7 +20,7 @@ impl ExecutionContext<'_> {
     ) {
         let events = self.effects.events();
         let is_read = request.flags.contains(Flags::READ);
-        match &mut self.conn.speculation {
+        match &mut self.unit.speculation {
             Some(speculation) => {
                 let expired = expired.to_vec();
                 let events = events.to_vec();
@@ -53,18 +53,18 @@ impl ExecutionContext<'_> {
         let changes = self.effects.changes();
         self.worker.stats.changes.add(changes);
         let is_write = changes > 0 || self.effects.rewritten().is_some();
-        self.conn.has_written |= is_write;
+        self.output.has_written |= is_write;
         if !expired.is_empty() {
             self.node.stats.shared.on_expirations(&expired);
         }
         if !self.node.replication.is_propagating() {
             if !self.admission.role.is_master() && !self.admission.is_replay() {
-                self.node.housekeeping.expiry.on_replica.track(self.node, self.conn.db, argv);
+                self.node.housekeeping.expiry.on_replica.track(self.node, self.caller.db, argv);
             }
             return;
         }
         let is_staged = expired.is_empty()
-            && self.conn.pending_effects.is_none()
+            && !self.unit.is_atomic()
             && !self.node.commands.has_renamed()
             && is_write
             && slot.is_some_and(|slot| self.stage(slot, argv));
@@ -82,8 +82,8 @@ impl ExecutionContext<'_> {
         let changes = self.effects.changes();
         let original = self.node.commands.with_original_name(argv);
         let argv = original.as_ref().map_or(argv, OwnedArgs::as_args);
-        let db = self.conn.db;
-        if let Some(pending) = &mut self.conn.pending_effects {
+        let db = self.caller.db;
+        if let Some(pending) = &mut self.unit.pending_effects {
             // In a transaction, buffer the effects and append them atomically at the end.
             for expiration in expired {
                 pending.push_expiration((expiration.db, expiration.command));
@@ -106,7 +106,7 @@ impl ExecutionContext<'_> {
             None => {}
         }
         if !commands.is_empty() {
-            self.conn.last_write = self.append(slot, &commands);
+            self.caller.last_write = self.append(slot, &commands);
         }
     }
 

@@ -9,10 +9,9 @@ use slotward_node_base::services::clients::mark;
 use slotward_node_base::services::pubsub::push_queue::Receiver;
 use slotward_node_base::services::pubsub::{Scope, message};
 use slotward_proxy::{Interest, is_notification_channel, may_match_notifications};
-use slotward_resp::Protocol;
 use slotward_types::slot_of;
 
-use crate::execution::conn::Conn;
+use crate::execution::session::ClientSession;
 use crate::execution::worker::Worker;
 use crate::node::Node;
 use crate::proxy::feeds;
@@ -94,10 +93,10 @@ fn unsubscribe_moved_slots(worker: &Worker) {
     }
 }
 
-impl Conn {
+impl ClientSession {
     /// Subscribes to a channel or pattern, unless already subscribed.
     pub fn subscribe(&mut self, worker: &Worker, scope: Scope, name: &[u8]) {
-        if self.mailbox.has_subscribed(scope, name) {
+        if self.mailbox().has_subscribed(scope, name) {
             return;
         }
         let node = &worker.node;
@@ -109,19 +108,19 @@ impl Conn {
             feeds::add(node, interest);
         }
         let name: Arc<[u8]> = name.into();
-        worker.node.pubsub.subscribe(&worker.receiver(), scope, &name, &self.mailbox);
-        self.mailbox.add_subscription(scope, name);
+        worker.node.pubsub.subscribe(&worker.receiver(), scope, &name, self.mailbox());
+        self.mailbox().add_subscription(scope, name);
         self.receives_pushes = true;
     }
 
     /// Ends a subscription, if there is one.
     pub fn unsubscribe(&mut self, worker: &Worker, scope: Scope, name: &[u8]) {
-        if self.mailbox.has_subscribed(scope, name) {
+        if self.mailbox().has_subscribed(scope, name) {
             if let Some(interest) = self.cluster_interest(&worker.node, scope, name) {
                 feeds::remove(&worker.node, interest);
             }
             worker.node.pubsub.unsubscribe(&worker.receiver(), scope, name, self.client.id);
-            self.mailbox.remove_subscription(scope, name);
+            self.mailbox().remove_subscription(scope, name);
         }
     }
 
@@ -147,22 +146,15 @@ impl Conn {
     /// invalidates, which may still be on its way from another node.
     #[inline]
     pub(crate) fn has_pushes_to_write(&self) -> bool {
-        self.mailbox.has_messages() && !self.must_forward()
+        self.mailbox().has_messages() && !self.must_forward()
     }
 
     /// Ends all subscriptions.
     pub fn unsubscribe_all(&mut self, worker: &Worker) {
         for scope in Scope::ALL {
-            for name in self.mailbox.names(scope) {
+            for name in self.mailbox().names(scope) {
                 self.unsubscribe(worker, scope, &name);
             }
         }
-    }
-
-    /// Whether only subscription commands are allowed: a RESP2 client cannot distinguish other
-    /// replies from messages.
-    #[cold]
-    pub fn is_in_subscriber_mode(&self) -> bool {
-        self.protocol == Protocol::Resp2 && self.client.has_flag(mark::SUBSCRIBED)
     }
 }

@@ -9,7 +9,7 @@ use crate::execution::call::{CommandResult, NodeCall};
 
 /// Refuses the command if a client has sent it.
 pub fn require_replay(call: &mut NodeCall<'_>) -> CommandResult {
-    match call.conn.client.has_flag(mark::MASTER) {
+    match call.caller.client.has_flag(mark::MASTER) {
         true => Ok(()),
         false => Err(CmdError::text("ERR This command is accepted only from a master or an AOF")),
     }

@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 use slotward_types::ReplOffset;
 
 use crate::execution::backpressure;
-use crate::execution::conn::Conn;
+use crate::execution::caller::Caller;
 use crate::node::Node;
 
 /// Changes of the role, of the in-sync set and of a replica's liveness send no notification.
@@ -43,11 +43,11 @@ fn exceeds_lag_max(node: &Node, offset: ReplOffset) -> bool {
 }
 
 /// Waits until the connection's last write may be acknowledged, or its reply will be dropped.
-pub(super) async fn wait(node: &Node, conn: &Conn) {
+pub(super) async fn wait(node: &Node, caller: &Caller) {
     // The write may be from before a full sync, which has restarted the offsets.
-    let offset = conn.last_write.min(node.replication.offset());
+    let offset = caller.last_write.min(node.replication.offset());
     let is_held = |waited| is_paced(node, offset, waited) || exceeds_lag_max(node, offset);
-    wait_while(node, conn, Instant::now(), is_held).await;
+    wait_while(node, caller, Instant::now(), is_held).await;
 }
 
 /// Whether the log is so far beyond a replica's limit that further writes must not execute.
@@ -61,10 +61,10 @@ pub(super) fn is_overrun(node: &Node, waited: Duration) -> bool {
 
 /// Waits until the connection may execute its writes. Writers go in the order of their arrival, so
 /// that none starves, and only the first watches the limits.
-pub(super) async fn wait_for_turn(node: &Node, conn: &Conn) {
+pub(super) async fn wait_for_turn(node: &Node, caller: &Caller) {
     let started_at = Instant::now();
     let _turn = node.replication.replicas.writers_turn.lock().await;
-    wait_while(node, conn, started_at, |waited| is_overrun(node, waited)).await;
+    wait_while(node, caller, started_at, |waited| is_overrun(node, waited)).await;
 }
 
 fn is_paced(node: &Node, offset: ReplOffset, waited: Duration) -> bool {
@@ -77,7 +77,7 @@ fn is_paced(node: &Node, offset: ReplOffset, waited: Duration) -> bool {
 /// `is_held` receives the time since `started_at`.
 async fn wait_while(
     node: &Node,
-    conn: &Conn,
+    caller: &Caller,
     started_at: Instant,
     is_held: impl Fn(Duration) -> bool,
 ) {
@@ -86,7 +86,7 @@ async fn wait_while(
     while role.is_master()
         && node.role.load() == role
         && node.role.holds_lease(role)
-        && !conn.client.is_killed()
+        && !caller.client.is_killed()
     {
         let mut changed = pin!(node.replication.replicas.write_limit_notify().notified());
         changed.as_mut().enable();

@@ -7,7 +7,7 @@ use slotward_node_base::services::release_marker;
 use slotward_types::ReplOffset;
 
 use crate::execution::blocking;
-use crate::execution::conn::ReplicaOf;
+use crate::execution::unit::ReplicaOf;
 use crate::node::Node;
 use crate::state::aof::Phase;
 use crate::state::master_link::ReplicationTarget;

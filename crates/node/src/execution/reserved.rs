@@ -6,18 +6,19 @@ use slotward_commands::{Flags, Group};
 use slotward_node_base::services::reserved_connections::Rank;
 use slotward_system::DescriptorReserve;
 
-use crate::execution::conn::Conn;
+use crate::execution::caller::Caller;
 use crate::execution::context::ExecutionContext;
 use crate::execution::pipeline::{Check, Request, Stop};
+use crate::execution::session::ClientSession;
 use crate::node::Node;
 
 /// The error for a client that gets no connection.
 pub const MAX_CLIENTS: &str = "ERR max number of clients reached";
 
-impl Conn {
+impl ClientSession {
     /// Protects a reserved connection whose user may run `CLIENT KILL`. Call after a login.
-    pub fn rank_login(&self, node: &Node) {
-        if let (Some(reservation), Some(account)) = (&self.reservation, &self.account)
+    pub fn rank_login(&self, node: &Node, caller: &Caller) {
+        if let (Some(reservation), Some(account)) = (&self.reservation, &caller.account)
             && account.may_run(node.commands.registry(), "client|kill")
         {
             reservation.raise(Rank::Privileged);
@@ -46,10 +47,11 @@ impl ExecutionContext<'_> {
     /// Refuses an application's commands on a reserved connection.
     #[cold]
     pub(crate) fn check_reserved(&mut self, request: &Request<'_>) -> Result<(), Stop> {
-        let conn = &mut *self.conn;
-        let Some(reservation) = &conn.reservation else { return Ok(()) };
+        let Some(reservation) = &self.session.reservation else { return Ok(()) };
         // Another node sets a fence before it sends the keys of a migrating slot.
-        if conn.account.is_some() && (conn.client.is_operator() || conn.fence.is_some()) {
+        if self.caller.account.is_some()
+            && (self.caller.client.is_operator() || self.session.fence.is_some())
+        {
             reservation.raise(Rank::Operator);
             return Ok(());
         }
@@ -62,7 +64,7 @@ impl ExecutionContext<'_> {
             matches!(row.group, Group::Connection | Group::Server | Group::Cluster)
                 && !row.selects_database
                 && request.slots.is_empty();
-        if is_administration || conn.leave_reserve(self.node) {
+        if is_administration || self.session.leave_reserve(self.node) {
             return Ok(());
         }
         Err(Stop::reject(Check::Reserved, MAX_CLIENTS))

@@ -29,7 +29,7 @@ impl ExecutionContext<'_> {
         let is_shard_channel = flags.contains(Flags::PUBSUB);
         let reads = flags.contains(Flags::READ) && !flags.contains(Flags::WRITE);
         let replica_reads =
-            is_shard_channel || (self.conn.readonly && reads && !self.may_lack_keys(&map, slot));
+            is_shard_channel || (self.caller.readonly && reads && !self.may_lack_keys(&map, slot));
         let full_coverage = settings.cluster_require_full_coverage
             && !(is_shard_channel && settings.cluster_allow_pubsubshard_when_down)
             && !(reads && settings.cluster_allow_reads_when_down);
@@ -38,7 +38,7 @@ impl ExecutionContext<'_> {
         if is_down && !reads && settings.cluster_allow_reads_when_down {
             return Err(CmdError::text(CLUSTER_DOWN_READ_ONLY));
         }
-        match route.error_reply(&self.conn.client.viewpoint(settings)) {
+        match route.error_reply(&self.caller.client.viewpoint(settings)) {
             None => Ok(()),
             Some(refusal) => Err(CmdError::Other(refusal.into())),
         }
@@ -51,7 +51,7 @@ impl ExecutionContext<'_> {
         self.admission.awaits_data
             || self.node.replica_lacks_slot(map, slot)
             || self
-                .conn
+                .caller
                 .staleness_max
                 .is_some_and(|limit| slots.may_lack_keys(clock::boot_now(), limit, map, slot))
     }
@@ -60,7 +60,7 @@ impl ExecutionContext<'_> {
     #[cold]
     pub(crate) fn is_fenced(&self) -> bool {
         let node = self.node;
-        let token = self.conn.fence.as_deref();
+        let token = self.session.fence.as_deref();
         token.is_some_and(|token| {
             !node.cluster.moves.fencing.accepts(node.cluster.slot_map.load().topology(), *token)
         })
@@ -90,7 +90,7 @@ impl ExecutionContext<'_> {
         slot: Slot,
         locked: &mut Locked<'static>,
     ) -> Result<(), CmdError> {
-        let is_asking = std::mem::take(&mut self.conn.asking);
+        let is_asking = std::mem::take(&mut self.session.asking);
         self.route_keys(self.keys_of(id, argv), flags, is_asking, slot, locked)
     }
 
@@ -109,11 +109,11 @@ impl ExecutionContext<'_> {
             }
             // `WATCH` after an `ASK` redirect.
             [slot]
-                if self.conn.asking
+                if self.session.asking
                     && flags.contains(Flags::NOT_QUEUED)
                     && self.node.cluster.open_slots.is_open(slot) =>
             {
-                self.conn.asking = false;
+                self.session.asking = false;
                 Ok(())
             }
             _ => self.route_all(slots, flags),
@@ -136,7 +136,7 @@ impl ExecutionContext<'_> {
             {
                 let Some(guard) = self.node.keyspace.try_lock(slot) else { return Ok(()) };
                 let keys = self.keys_of(id, argv);
-                let is_asking = self.conn.asking;
+                let is_asking = self.session.asking;
                 self.route_keys(keys, flags, is_asking, slot, &mut Locked::from(guard))
             }
             _ => self.route_all(slots, flags),
@@ -151,7 +151,7 @@ impl ExecutionContext<'_> {
         flags: Flags,
         locked: &mut Locked<'static>,
     ) -> Result<(), CmdError> {
-        let is_asking = std::mem::take(&mut self.conn.asking);
+        let is_asking = std::mem::take(&mut self.session.asking);
         match *slots {
             [slot] if !self.node.cluster.served_slots.contains(slot) => {
                 let keys = queue.flat_map(|(id, argv)| self.keys_of(id, argv)).collect();
@@ -182,22 +182,27 @@ impl ExecutionContext<'_> {
         let mut db = Db::new(
             node.keyspace,
             locked,
-            self.conn.db,
+            self.caller.db,
             admission.now,
             admission.expiry_policy,
             limits,
         );
         let exists = |key: &&&[u8]| {
             db.expires_at(&node.keyspace.key(key)).is_some()
-                || node.cluster.open_slots.in_flight.lock().contains(&(self.conn.db, key.to_vec()))
+                || node
+                    .cluster
+                    .open_slots
+                    .in_flight
+                    .lock()
+                    .contains(&(self.caller.db, key.to_vec()))
         };
         let found = keys.iter().filter(exists).count();
         let is_asking = is_asking || flags.contains(Flags::ASKING);
-        if found == 0 && matches!(open, OpenSlotState::Migrating(_)) && self.conn.awaits_in_sync {
+        if found == 0 && matches!(open, OpenSlotState::Migrating(_)) && self.output.awaits_in_sync {
             // `ASK` implies that the keys have migrated. A successor that still had them would undo
             // the client's next write.
-            self.conn.pin_role_in_slot(admission.role);
-            self.conn.depend_on_log(Some(node.replication.slot_offset(slot)));
+            self.output.pin_role_in_slot(admission.role);
+            self.output.depend_on_log(Some(node.replication.slot_offset(slot)));
         }
         match open {
             // Missing keys have either migrated or do not exist. New keys are created on the target
@@ -205,7 +210,7 @@ impl ExecutionContext<'_> {
             OpenSlotState::Migrating(to) if found == 0 && !keys.is_empty() => {
                 let map = node.cluster.slot_map.load();
                 let target = map.topology().nodes.get(&to).ok_or(CmdError::text(TRY_AGAIN))?;
-                let client = self.conn.client.viewpoint(&admission.live.settings);
+                let client = self.caller.client.viewpoint(&admission.live.settings);
                 Err(CmdError::Other(Route::ask(slot, target, &client).into()))
             }
             // Without `ASKING`, the client has not been to the owner, which may still have the

@@ -6,7 +6,7 @@ use slotward_node_base::services::clients::mark;
 use slotward_resp::Protocol;
 use slotward_resp::{Args, ErrorCode};
 
-use crate::execution::conn::ReplyMode;
+use crate::execution::caller::ReplyMode;
 use crate::execution::context::{ExecutionContext, Flow};
 use crate::execution::pipeline::{Check, Completion, Stop};
 use crate::execution::pubsub;
@@ -38,17 +38,17 @@ impl ExecutionContext<'_> {
     #[cold]
     pub(super) fn reject_or_abort(&mut self, id: CommandId, text: &str) -> Flow {
         let flags = self.node.commands.info(id).flags;
-        if !flags.contains(Flags::RUNS_QUEUE) || self.conn.transaction.is_none() {
+        if !flags.contains(Flags::RUNS_QUEUE) || self.session.transaction.is_none() {
             return self.reject(id, text);
         }
-        self.conn.end_transaction();
+        self.session.end_transaction();
         self.reject(id, &transaction::execabort_error(text))
     }
 
     /// Rejects a known command without executing it.
     #[cold]
     pub(crate) fn reject(&mut self, id: CommandId, text: &str) -> Flow {
-        if let Some(loads) = &mut self.conn.loads {
+        if let Some(loads) = &mut self.unit.loads {
             // The next command must not wait for this one's values.
             loads.wanted.clear();
         }
@@ -69,7 +69,7 @@ impl ExecutionContext<'_> {
 
     /// The master's address, for a client that has sent `CLIENT CAPA redirect`.
     fn master_for_redirect(&self) -> Option<(String, u16)> {
-        let client = &self.conn.client;
+        let client = &self.caller.client;
         (client.has_flag(mark::REDIRECT)
             && !client.has_flag(mark::READER)
             && !self.node.is_cluster())
@@ -79,22 +79,22 @@ impl ExecutionContext<'_> {
     /// Sends `MOVING` if the client can follow it. Returns whether that replaces the error: most
     /// clients retry the command if the connection closes without a reply.
     pub(crate) fn redirect_writer(&mut self) -> bool {
-        let closes = self.conn.client.has_flag(mark::MAINTENANCE)
-            && self.conn.protocol == Protocol::Resp3
-            && self.conn.pending_effects.is_none()
+        let closes = self.caller.client.has_flag(mark::MAINTENANCE)
+            && self.caller.protocol == Protocol::Resp3
+            && !self.unit.is_atomic()
             && !self.node.is_cluster()
             && self.node.cluster.maintenance.redirect(
-                &self.conn.client,
+                &self.caller.client,
                 &self.admission.live.settings,
                 self.reply,
             );
-        self.conn.closing |= closes;
+        self.session.closing |= closes;
         closes
     }
 
     #[cold]
     pub(crate) fn reply_error(&mut self, text: &str) -> Flow {
-        if let Some(transaction) = &mut self.conn.transaction {
+        if let Some(transaction) = &mut self.session.transaction {
             transaction.abort();
         }
         let start = self.reply.len();
@@ -116,9 +116,9 @@ impl ExecutionContext<'_> {
             self.reply.buffer_mut().shrink_to(2 * (start + REPLY_FLUSH_BYTES));
             if error == CmdError::ReplyTooLong
                 && self.admission.live.output_limit.hard_bytes > 0
-                && self.conn.client.has_output_limit()
+                && self.caller.client.has_output_limit()
             {
-                self.conn.client.kill_for_output_limit(
+                self.caller.client.kill_for_output_limit(
                     &self.node.stats,
                     "the requested reply exceeds the output buffer limit",
                 );
@@ -156,10 +156,10 @@ impl ExecutionContext<'_> {
             counters.durations.record(ticks);
         }
         if ticks >= self.worker.slow_command_ticks {
-            self.conn.slow_command = Some((id, now));
+            self.session.slow_command = Some((id, now));
         }
         if self.reply.len() > REPLY_FLUSH_BYTES {
-            self.conn.reply_memory.set(self.reply.buffer_mut().capacity());
+            self.output.reply_memory.set(self.reply.buffer_mut().capacity());
         }
         let reply_bytes = self.reply.bytes_after(start);
         let thresholds = self.admission.log_thresholds.get();
@@ -172,25 +172,25 @@ impl ExecutionContext<'_> {
     #[cold]
     pub fn deliver_messages(&mut self) {
         pubsub::deliver_pending(self.worker);
-        if self.conn.has_pushes_to_write() {
-            self.conn.mailbox.drain_into(self.reply.buffer_mut());
+        if self.session.has_pushes_to_write() {
+            self.session.mailbox().drain_into(self.reply.buffer_mut());
         }
     }
 
     /// Called after each command of a subscribed or tracking connection.
     #[cold]
     pub(crate) fn after_push_client_command(&mut self) {
-        if let Some(tracking) = &mut self.conn.tracking {
-            tracking.after_command(self.conn.transaction.is_some());
+        if let Some(tracking) = &mut self.session.tracking {
+            tracking.after_command(self.session.transaction.is_some());
         }
-        self.conn.is_push_reply = false;
+        self.output.is_push_reply = false;
         self.deliver_messages();
     }
 
     /// Discards the reply under `CLIENT REPLY OFF|SKIP`.
     #[inline]
     pub(crate) fn suppress_reply(&mut self, start: usize) {
-        if self.conn.reply_mode != ReplyMode::On {
+        if self.caller.reply_mode != ReplyMode::On {
             self.suppress_reply_cold(start);
         }
     }
@@ -198,18 +198,18 @@ impl ExecutionContext<'_> {
     #[cold]
     fn suppress_reply_cold(&mut self, start: usize) {
         let start =
-            if std::mem::take(&mut self.conn.is_push_reply) { self.reply.len() } else { start };
-        match self.conn.reply_mode {
+            if std::mem::take(&mut self.output.is_push_reply) { self.reply.len() } else { start };
+        match self.caller.reply_mode {
             ReplyMode::On => {}
             ReplyMode::Off => self.reply.truncate(start),
             // Neither `CLIENT REPLY SKIP` nor the next command gets a reply.
             ReplyMode::SkipNext => {
                 self.reply.truncate(start);
-                self.conn.reply_mode = ReplyMode::Skip;
+                self.caller.reply_mode = ReplyMode::Skip;
             }
             ReplyMode::Skip => {
                 self.reply.truncate(start);
-                self.conn.reply_mode = ReplyMode::On;
+                self.caller.reply_mode = ReplyMode::On;
             }
         }
     }

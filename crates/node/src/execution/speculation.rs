@@ -56,18 +56,20 @@ impl ExecutionContext<'_> {
     /// Whether scripts may speculate. `MONITOR` would show the commands of an abandoned attempt, and
     /// that attempt would use up `ASKING`.
     pub(super) fn may_speculate(&self) -> bool {
-        !self.node.observe.has_watchers() && self.admission.can_undo_writes() && !self.conn.asking
+        !self.node.observe.has_watchers()
+            && self.admission.can_undo_writes()
+            && !self.session.asking
     }
 
     /// Starts a speculation. The undo log must be open.
     pub(super) fn begin_speculation(&mut self) {
-        self.conn.speculation = Some(Box::default());
+        self.unit.speculation = Some(Box::default());
     }
 
     /// Whether the running script or transaction must be undone.
     #[inline]
     pub(super) fn is_abandoned(&self) -> bool {
-        self.conn.speculation.as_ref().is_some_and(|speculation| speculation.is_abandoned)
+        self.unit.speculation.as_ref().is_some_and(|speculation| speculation.is_abandoned)
     }
 
     /// Prepares to undo a command, whose keys' slots are locked. Returns `false` if a speculation
@@ -79,7 +81,7 @@ impl ExecutionContext<'_> {
         locked: &mut Locked<'static>,
     ) -> bool {
         let can_undo = self.prepare_undo(request, locked);
-        let (Some(speculation), Some(log)) = (&self.conn.speculation, &self.conn.undo) else {
+        let (Some(speculation), Some(log)) = (&self.unit.speculation, &self.unit.undo) else {
             return true;
         };
         if !matches!(request.info.exec, Exec::Data(_)) {
@@ -96,7 +98,7 @@ impl ExecutionContext<'_> {
     /// holder may wait for slots. If it is not free, any speculation is abandoned.
     pub(super) fn try_exclusive(&mut self) -> Option<ExclusiveGuard> {
         let exclusive = ExclusiveGuard::try_acquire(self.worker);
-        match (&exclusive, &mut self.conn.speculation) {
+        match (&exclusive, &mut self.unit.speculation) {
             (Some(_), _) => self.end_speculation(),
             (None, Some(speculation)) => speculation.is_abandoned = true,
             (None, None) => {}
@@ -107,7 +109,7 @@ impl ExecutionContext<'_> {
     /// Ends the speculation: the commands so far will not run again.
     #[inline]
     pub(super) fn end_speculation(&mut self) {
-        let Some(speculation) = self.conn.speculation.take() else { return };
+        let Some(speculation) = self.unit.speculation.take() else { return };
         assert!(!speculation.is_abandoned, "an abandoned speculation must be rolled back");
         for Notifications { expired, db_events, events, is_read } in speculation.notifications {
             self.publish_notifications(&expired, (db_events, &events), is_read);

@@ -7,9 +7,9 @@ use slotward_node_base::services::tracking::TrackingState;
 use slotward_proxy::{Interest, RemoteReader};
 use slotward_types::slot_of;
 
-use crate::execution::conn::Conn;
 use crate::execution::context::ExecutionContext;
 use crate::execution::pipeline::Request;
+use crate::execution::session::ClientSession;
 use crate::node::Node;
 use crate::proxy::feeds;
 
@@ -17,7 +17,7 @@ use crate::proxy::feeds;
 pub const TRACKING_FLAGS: u32 =
     mark::TRACKING | mark::BROADCAST | mark::NO_LOOP | mark::REDIRECT_BROKEN;
 
-impl Conn {
+impl ClientSession {
     /// Enables tracking, or adds `BCAST` prefixes. The caller sets the options.
     pub fn enable_tracking(&mut self, node: &Node, prefixes: Vec<Box<[u8]>>) -> &mut TrackingState {
         self.receives_pushes = true;
@@ -76,8 +76,8 @@ impl ExecutionContext<'_> {
     /// Adds the keys read by a command to the tracking table. Their slots must be locked.
     #[cold]
     pub(crate) fn track_read(&mut self, request: &Request<'_>) {
-        let own_id = self.conn.tracks_reads().then_some(self.conn.client.id);
-        let Some(reader) = own_id.or_else(|| self.conn.segment_reader()) else { return };
+        let own_id = self.session.tracks_reads().then_some(self.caller.client.id);
+        let Some(reader) = own_id.or_else(|| self.session.segment_reader()) else { return };
         let mut indexes = Vec::new();
         if self
             .node

@@ -128,21 +128,21 @@ enum Attempt {
 /// Runs the queued commands and counts the `EXEC`. Returns `false`, with the transaction still open,
 /// if the `EXEC` must be admitted again.
 pub(crate) async fn exec(batch: &mut Batch<'_>) -> Result<bool, CloseReason> {
-    let id = CommandId(batch.conn.last_command);
+    let id = CommandId(batch.conn.caller.last_command);
     let started_at = Ticks::now();
     let start = batch.scratch.reply.len();
-    let transaction = batch.conn.transaction.take().unwrap_or_default();
-    let watched = std::mem::take(&mut batch.conn.watched);
+    let transaction = batch.conn.session.transaction.take().unwrap_or_default();
+    let watched = std::mem::take(&mut batch.conn.session.watched);
     if exec_queued(batch, id, &transaction, &watched).await? == Attempt::AdmitAgain {
-        batch.conn.transaction = Some(transaction);
-        batch.conn.watched = watched;
+        batch.conn.session.transaction = Some(transaction);
+        batch.conn.session.watched = watched;
         return Ok(false);
     }
     // A transaction that was refused early has not ended yet.
-    if batch.conn.client.has_flag(mark::MULTI) {
-        batch.conn.end_transaction();
+    if batch.conn.caller.client.has_flag(mark::MULTI) {
+        batch.conn.session.end_transaction();
     }
-    if let Some(target) = batch.conn.deferred_replicaof.take() {
+    if let Some(target) = batch.unit.deferred_replicaof.take() {
         let node = &batch.worker.node;
         node.replication.apply_replicaof(node, target).await;
         batch.refresh_admission()?;
@@ -172,9 +172,9 @@ async fn exec_queued(
     let worker = batch.worker;
     let node = &worker.node;
     if node.keyspace.has_snapshots() {
-        snapshot_refs::wait_for_all(worker, batch.conn.db, transaction.commands()).await;
+        snapshot_refs::wait_for_all(worker, batch.conn.caller.db, transaction.commands()).await;
     }
-    while !batch.conn.client.is_killed() {
+    while !batch.conn.caller.client.is_killed() {
         let needs = lock_requirements(node, transaction, watched);
         let exec = Request::new(node, exec_id, exec_argv());
         let request = Request { flags: needs.flags, slots: &needs.key_slots, ..exec };
@@ -198,12 +198,14 @@ async fn exec_queued(
             Attempt::Paused(writes) => {
                 // A handover waits for these replies, so they must not wait for the end of its pause.
                 // After an abandoned attempt, the transaction cannot be admitted again.
-                if batch.conn.pending_replies.is_some() && batch.conn.client.has_flag(mark::MULTI) {
+                if batch.conn.output.pending_replies.is_some()
+                    && batch.conn.caller.client.has_flag(mark::MULTI)
+                {
                     return Ok(Attempt::AdmitAgain);
                 }
-                batch.conn.client.set_flag(mark::BLOCKED, true);
+                batch.conn.caller.client.set_flag(mark::BLOCKED, true);
                 node.pause.wait(writes).await;
-                batch.conn.client.set_flag(mark::BLOCKED, false);
+                batch.conn.caller.client.set_flag(mark::BLOCKED, false);
             }
         }
         batch.refresh_admission()?;
@@ -220,7 +222,7 @@ fn stop_transaction(batch: &mut Batch<'_>, stop: Stop) -> Attempt {
         Stop::Wait(_) => return Attempt::AdmitAgain,
         Stop::Readmit => return Attempt::Retry,
     };
-    batch.conn.end_transaction();
+    batch.conn.session.end_transaction();
     let mut context = batch.context();
     let is_answered = (text.starts_with(READ_ONLY) && context.redirect_writer())
         || context.retry_through_proxy(&text).is_some();
@@ -394,7 +396,7 @@ fn run(batch: &mut Batch<'_>, plan: Plan<'_>, locked: &mut Locked<'static>) -> A
         let request = Request::new(node, id, argv);
         let mut context = batch.context();
         let Some(admitted) = context.admit_queued(&request) else { continue };
-        if context.conn.undo.is_none() {
+        if context.unit.undo.is_none() {
             context.run_queued(admitted, locked);
             continue;
         }
@@ -462,7 +464,7 @@ fn check<'p>(
         // Looking at the watched keys may expire them, which needs a current admission.
         Err(Stop::Reject(..)) if context.is_outdated() => return Err(Attempt::Retry),
         Err(stop @ (Stop::Wait(_) | Stop::Readmit)) => return Err(stop_transaction(batch, stop)),
-        _ => batch.conn.end_transaction(),
+        _ => batch.conn.session.end_transaction(),
     }
     // This comes before a redirect: on another node, the transaction would run without its watches.
     if has_watched_changed(batch, plan.watched, locked) {
@@ -475,7 +477,7 @@ fn check<'p>(
 /// Writes the reply header, and starts to collect the effects.
 fn begin(batch: &mut Batch<'_>, _checked: Ready<'_>, transaction: &Transaction) {
     batch.scratch.reply.array(transaction.len());
-    batch.conn.pending_effects = Some(PendingEffects::default());
+    batch.unit.pending_effects = Some(PendingEffects::default());
 }
 
 /// Commits the transaction.
@@ -535,7 +537,7 @@ impl ExecutionContext<'_> {
 
     /// Queues a command that has passed all checks.
     pub(crate) fn queue_command(&mut self, id: CommandId, argv: Args<'_>) -> Flow {
-        let transaction = self.conn.transaction.as_mut().expect("inside MULTI");
+        let transaction = self.session.transaction.as_mut().expect("inside MULTI");
         transaction.queue(id, OwnedArgs::from(argv));
         if let Err(error) =
             self.admission.live.atomic_memory_limit.check(transaction.bytes as usize)

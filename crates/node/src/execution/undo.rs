@@ -97,19 +97,19 @@ impl ExecutionContext<'_> {
         let limit = self.admission.live.atomic_memory_limit.bytes;
         let mut log = self.worker.spare_undo_log.take().unwrap_or_default();
         log.bytes_left = (limit / LOG_BYTES_DIVISOR).clamp(LOG_BYTES_MIN, LOG_BYTES_MAX) as i64;
-        log.db = self.conn.db;
+        log.db = self.caller.db;
         log.reply_start = self.reply.len();
         log.is_complete = true;
         log.effects_before_read = None;
         log.has_writes = false;
         log.failure = None;
-        self.conn.undo = Some(log);
+        self.unit.undo = Some(log);
     }
 
     /// Makes the commands so far final.
     #[inline]
     pub(super) fn end_undo(&mut self) {
-        let Some(mut log) = self.conn.undo.take() else { return };
+        let Some(mut log) = self.unit.undo.take() else { return };
         if log.keys.capacity() <= REUSED_KEYS_MAX {
             log.keys.clear();
             self.worker.spare_undo_log.set(Some(log));
@@ -126,7 +126,7 @@ impl ExecutionContext<'_> {
         let Request { id, info, argv, .. } = *request;
         let can_undo = self.can_undo();
         let effect_count = self.effect_count();
-        let Some(log) = self.conn.undo.as_deref_mut() else { return false };
+        let Some(log) = self.unit.undo.as_deref_mut() else { return false };
         log.is_complete = can_undo;
         log.effects_before_read = None;
         if !can_undo {
@@ -155,11 +155,11 @@ impl ExecutionContext<'_> {
         }
 
         // Running in parallel is worth a read from the disk, but a possible interruption is not.
-        let reads_disk = self.conn.speculation.is_some();
+        let reads_disk = self.unit.speculation.is_some();
         let rule = CopyRule { is_write, reads_disk };
         let policy = ExpiryPolicy::Ignore;
         let limits = &admission.live.data.limits;
-        let db = Db::new(self.node.keyspace, locked, self.conn.db, admission.now, policy, limits);
+        let db = Db::new(self.node.keyspace, locked, self.caller.db, admission.now, policy, limits);
         log.is_complete = if let KeyShape::One(index) = info.shape {
             let key = request.key.or_else(|| argv.get(index.into()).map(|name| db.key(name)));
             key.is_none_or(|key| log.save(&db, key, rule))
@@ -174,7 +174,7 @@ impl ExecutionContext<'_> {
     /// Whether everything that the running script or transaction has done can be undone.
     #[inline]
     pub(super) fn can_undo(&self) -> bool {
-        self.conn.undo.as_ref().is_some_and(|log| {
+        self.unit.undo.as_ref().is_some_and(|log| {
             log.is_complete
                 && log.effects_before_read.is_none_or(|count| count == self.effect_count())
         })
@@ -182,12 +182,12 @@ impl ExecutionContext<'_> {
 
     #[inline]
     fn effect_count(&self) -> usize {
-        self.conn.pending_effects.as_ref().map_or(0, PendingEffects::len)
+        self.unit.pending_effects.as_ref().map_or(0, PendingEffects::len)
     }
 
     /// Records that the node has ended a script or a command that would otherwise have gone on.
     pub(super) fn note_failure(&mut self, text: &str) {
-        if let Some(log) = &mut self.conn.undo {
+        if let Some(log) = &mut self.unit.undo {
             log.failure.get_or_insert_with(|| text.to_owned());
         }
     }
@@ -195,7 +195,7 @@ impl ExecutionContext<'_> {
     /// Like [`ExecutionContext::note_failure`], and a transaction ends even if it has not written yet.
     pub(super) fn note_interruption(&mut self, text: &str) {
         self.note_failure(text);
-        if let Some(log) = &mut self.conn.undo {
+        if let Some(log) = &mut self.unit.undo {
             log.has_writes = true;
         }
     }
@@ -203,28 +203,28 @@ impl ExecutionContext<'_> {
     /// The recorded failure, if it has left some writes done that can be undone.
     #[inline]
     pub(super) fn failure_to_undo(&self) -> Option<&str> {
-        let log = self.conn.undo.as_deref()?;
+        let log = self.unit.undo.as_deref()?;
         log.failure.as_deref().filter(|_| log.has_writes && self.can_undo())
     }
 
     /// Restores the keys, and discards the effects and replies since [`ExecutionContext::begin_undo`].
     #[cold]
     pub(super) fn undo(&mut self, locked: &mut Locked<'static>) {
-        let log = self.conn.undo.take().expect("an undo log is open");
+        let log = self.unit.undo.take().expect("an undo log is open");
         let node = self.node;
         let policy = ExpiryPolicy::Ignore;
         let limits = &self.admission.live.data.limits;
         let mut db = Db::new(node.keyspace, locked, log.db, self.admission.now, policy, limits);
-        db.set_actor(self.conn.client.writer_id());
+        db.set_actor(self.caller.client.writer_id());
         for copy in log.keys {
             db.select(copy.db);
             db.restore(&node.keyspace.key(&copy.name), copy.state);
         }
         drop(db);
         node.tracking.flush();
-        self.conn.speculation = None;
-        self.conn.pending_effects = None;
-        self.conn.db = log.db;
+        self.unit.speculation = None;
+        self.unit.pending_effects = None;
+        self.caller.db = log.db;
         self.reply.truncate(log.reply_start);
     }
 }

@@ -98,7 +98,7 @@ pub fn wait(call: &mut NodeCall<'_>) -> CommandResult {
              to replicas are just local and are not propagated.",
         ));
     }
-    let offset = call.conn.last_write;
+    let offset = call.caller.last_write;
     wait_for(call, AckTarget { offset, min_replicas: replicas, local_fsyncs: None }, until)
 }
 
@@ -117,7 +117,7 @@ pub fn waitaof(call: &mut NodeCall<'_>) -> CommandResult {
              replicas are just local and are not propagated.",
         ));
     }
-    let offset = call.conn.last_write;
+    let offset = call.caller.last_write;
     let target = AckTarget { offset, min_replicas: replicas, local_fsyncs: Some(local) };
     if let Some(refusal) = target.refusal(call.node) {
         return Err(CmdError::text(refusal));
@@ -141,7 +141,7 @@ fn wait_for(
     until: Option<UnixMillis>,
 ) -> CommandResult {
     // Acknowledgements are valid only while the node keeps its current role.
-    call.conn.pin_role(call.role);
+    call.output.pin_role(call.role);
     // A transaction holds its slots, so it replies without blocking.
     if target.is_met(call.node) || call.locked.is_some() {
         target.write(call.node, call.reply);
@@ -153,6 +153,6 @@ fn wait_for(
     if target.min_replicas > 0 && may_append {
         call.node.replication.request_acks();
     }
-    blocking::wait_for_acks(call.conn, target, until);
+    blocking::wait_for_acks(call.caller, call.session, target, until);
     Ok(())
 }

@@ -113,7 +113,7 @@ impl ExecutionContext<'_> {
             return false;
         };
         let commands = &mut staged.held.commands;
-        let db = self.conn.db.0;
+        let db = self.caller.db.0;
         match self.effects.rewritten() {
             None if range.len() <= COMMAND_BYTES_MAX => {
                 let Some(bytes) = argv.as_decoded(range) else { return false };
@@ -181,9 +181,9 @@ impl ExecutionContext<'_> {
         let staged = &mut *self.worker.staged_writes.0.borrow_mut();
         self.node.replication.append_timestamp(self.admission.now);
         let end = staged.held.append(self.node).expect("writes are staged");
-        self.conn.last_write = end;
-        if self.conn.awaits_in_sync {
-            self.conn.depend_on_log(Some(end));
+        self.caller.last_write = end;
+        if self.output.awaits_in_sync {
+            self.output.depend_on_log(Some(end));
         }
         staged.slot_has_writes = false;
     }

@@ -14,12 +14,11 @@ use std::rc::Rc;
 use std::task::{Context, Poll};
 
 use slotward_node_base::platform::stream::Stream;
-use slotward_persistence::aof::SyncPolicy;
 
 use crate::execution::conn::{CloseReason, Conn};
+use crate::execution::delay::Point;
 use crate::execution::in_sync;
 use crate::execution::output_buffer;
-use crate::execution::replica_lag;
 use crate::execution::replies::Replies;
 use crate::execution::worker::{PooledScratch, Worker};
 
@@ -46,20 +45,20 @@ pub async fn finish_batch(
 ) -> Result<(), CloseReason> {
     // Pending push messages follow the replies. While blocked, leave them queued so that they stay
     // ordered with the reply.
-    if conn.has_pushes_to_write() && conn.blocked.is_none() {
-        conn.mailbox.drain_into(scratch.reply.buffer_mut());
+    if conn.session.has_pushes_to_write() && conn.session.blocked.is_none() {
+        conn.session.mailbox().drain_into(scratch.reply.buffer_mut());
     }
     if scratch.reply.is_empty() || scratch.reply.bytes_after(0) > DEFERRED_BYTES_MAX {
         write(worker, stream, conn, Replies::of(&scratch.reply), WriteTiming::Immediately).await?;
         drop(scratch);
-        conn.reply_memory.set(0);
-        return output_buffer::apply_backpressure(worker, stream, conn).await;
+        conn.output.reply_memory.set(0);
+        return pace(worker, stream, conn).await;
     }
     if scratch.reply.buffer_mut().capacity() > REPLY_FLUSH_BYTES {
         // An earlier reply of the batch was large. Its buffer must not stay in the pool.
         scratch.reply.buffer_mut().shrink_to(DEFERRED_BYTES_MAX);
     }
-    conn.reply_memory.set(0);
+    conn.output.reply_memory.set(0);
     let replies = scratch.take_replies();
     drop(scratch);
     worker.deferred_replies.update(|count| count + 1);
@@ -73,7 +72,20 @@ pub async fn finish_batch(
     worker.deferred_replies.update(|count| count - 1);
     written?;
     worker.recycle_replies(replies);
-    output_buffer::apply_backpressure(worker, stream, conn).await
+    pace(worker, stream, conn).await
+}
+
+/// Waits while the client reads its buffered replies.
+#[inline]
+pub(super) async fn pace(
+    worker: &Rc<Worker>,
+    stream: &Stream,
+    conn: &mut Conn,
+) -> Result<(), CloseReason> {
+    if Point::AfterReplies.is_due(worker, conn) {
+        Box::pin(Point::AfterReplies.wait(worker, Some(stream), conn)).await?;
+    }
+    Ok(())
 }
 
 /// Writes replies if the role they were produced in still holds. Buffers whatever the socket does
@@ -88,57 +100,39 @@ pub(crate) async fn write(
 ) -> Result<(), CloseReason> {
     let node = &worker.node;
     node.replication.wake();
-    let aof = &node.persistence.aof;
-    let has_written = std::mem::take(&mut conn.has_written);
-    let holds_reads =
-        || SyncPolicy::from_setting(node.live.load().settings.appendfsync) == SyncPolicy::Always;
-    let must_wait = aof.holds_replies(node.replication.offset())
-        && (has_written
-            || ((conn.exposes_data() || aof.holds_replies(conn.last_write)) && holds_reads()));
-    let awaited_offset = conn.awaited_offset(node);
-    if must_wait && !replies.buffer.is_empty() {
-        // Boxed to keep the connection's future small.
-        Box::pin(aof.wait_until_released(worker, conn.last_write)).await?;
+    conn.output.seal(node);
+    let point =
+        if replies.buffer.is_empty() { Point::WithoutReplies } else { Point::BeforeReplies };
+    if point.is_due(worker, conn) {
+        Box::pin(point.wait(worker, Some(stream), conn)).await?;
     }
-    // Each write is checked once, so that the reads after it do not wait.
-    if conn.paced_write != conn.last_write {
-        if replica_lag::may_wait(node, conn.last_write) {
-            Box::pin(replica_lag::wait(node, conn)).await;
-        }
-        conn.paced_write = conn.last_write;
-    }
-    // Hold this guard until the replies are handed to the kernel.
-    let pending = conn.pending_replies.take();
+    let pending = conn.output.release(conn.caller.last_write);
     let reply_role = pending.as_ref().map(|pending| pending.role);
     if replies.buffer.is_empty() {
         return Ok(());
     }
-    let (joined, confirmed);
-    let replies = match awaited_offset {
-        Some(reply_offset) => {
-            joined = replies.joined();
-            confirmed =
-                Box::pin(in_sync::wait_confirmed(worker, reply_offset, reply_role, &joined))
-                    .await?;
-            Replies::contiguous(&confirmed)
-        }
-        None => replies,
+    let errors;
+    let replies = if std::mem::take(&mut conn.output.is_unconfirmed) {
+        errors = in_sync::replace_with_errors(&replies.joined()).ok_or(CloseReason::Dropped)?;
+        Replies::contiguous(&errors)
+    } else {
+        replies
     };
     if reply_role.is_some_and(|reply_role| !node.role.may_reply(reply_role)) {
         return Err(CloseReason::Dropped);
     }
     // A forwarded reply is in transit from here on. Dropping it would fail commands in a handover.
-    let reply_role = reply_role.filter(|_| conn.proxy.is_none());
+    let reply_role = reply_role.filter(|_| conn.session.proxy.is_none());
     let stats = &worker.stats;
     stats.writes.add(1);
-    if conn.output_buffer.is_some() || replies.len() > DEFERRED_BYTES_MAX {
+    if conn.output.buffer.is_some() || replies.len() > DEFERRED_BYTES_MAX {
         let limit = node.live.load().output_limit.hard_bytes;
-        if limit > 0 && replies.len() as u64 > limit && conn.client.has_output_limit() {
-            conn.client.kill_for_output_limit(&node.stats, "a reply exceeds the limit");
+        if limit > 0 && replies.len() as u64 > limit && conn.caller.client.has_output_limit() {
+            conn.caller.client.kill_for_output_limit(&node.stats, "a reply exceeds the limit");
             return Err(CloseReason::Closed);
         }
     }
-    if conn.output_buffer.is_some() {
+    if conn.output.buffer.is_some() {
         return output_buffer::enqueue(worker, stream, conn, replies.parts(0), reply_role);
     }
     let written = match stream {
@@ -154,7 +148,7 @@ pub(crate) async fn write(
         Err(_) => return Err(CloseReason::Closed),
     };
     stats.bytes_out.add(written as u64);
-    conn.client.bytes_out.add(written as u64);
+    conn.caller.client.bytes_out.add(written as u64);
     match written < replies.len() {
         true => output_buffer::enqueue(worker, stream, conn, replies.parts(written), reply_role),
         false => Ok(()),
@@ -166,8 +160,8 @@ pub(crate) async fn write(
 #[cold]
 fn outlives_peer(conn: &Conn, error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::BrokenPipe | io::ErrorKind::ConnectionReset)
-        && conn.is_proxy_client()
-        && !conn.client.is_killed()
+        && conn.session.is_proxy_client()
+        && !conn.caller.client.is_killed()
 }
 
 /// Writes pending push messages, while the connection has no replies to write.
@@ -176,7 +170,7 @@ pub async fn deliver_pushes(
     stream: &Stream,
     conn: &Conn,
 ) -> Result<(), CloseReason> {
-    let mailbox = &conn.mailbox;
+    let mailbox = &conn.session.mailbox();
     while mailbox.has_messages() {
         let mut scratch = worker.take_scratch();
         mailbox.copy_to(scratch.reply.buffer_mut(), REPLY_FLUSH_BYTES);
@@ -196,18 +190,18 @@ pub async fn deliver_pushes(
             Ok(count) => {
                 worker.stats.writes.add(1);
                 worker.stats.bytes_out.add(count as u64);
-                conn.client.bytes_out.add(count as u64);
+                conn.caller.client.bytes_out.add(count as u64);
                 mailbox.advance(count);
             }
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                if stream.writable().await.is_err() || conn.client.is_killed() {
+                if stream.writable().await.is_err() || conn.caller.client.is_killed() {
                     return Err(CloseReason::Closed);
                 }
             }
             Err(_) => return Err(CloseReason::Closed),
         }
     }
-    if conn.client.is_killed() { Err(CloseReason::Closed) } else { Ok(()) }
+    if conn.caller.client.is_killed() { Err(CloseReason::Closed) } else { Ok(()) }
 }
 
 /// A future that completes after every currently ready task of the worker has run.

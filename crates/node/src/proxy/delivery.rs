@@ -29,8 +29,8 @@ pub(super) async fn deliver(
         output_buffer::drain(worker, stream, conn).await.ok()?;
         loop {
             // Read first: a reset also empties the queue.
-            let unsent_bytes = conn.client.unsent_bytes();
-            if conn.client.is_broken() {
+            let unsent_bytes = conn.caller.client.unsent_bytes();
+            if conn.caller.client.is_broken() {
                 return None;
             }
             if unsent_bytes == 0 {

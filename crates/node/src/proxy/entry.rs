@@ -18,7 +18,7 @@ use super::session::{LocalAttempt, WindowKind};
 use crate::execution::admission::READ_ONLY;
 use crate::execution::blocking;
 use crate::execution::call::{CommandInfo, Exec};
-use crate::execution::conn::ReplyMode;
+use crate::execution::caller::ReplyMode;
 use crate::execution::context::{ExecutionContext, Flow, Wait};
 use crate::execution::pipeline::{self, Origin};
 use crate::execution::script;
@@ -86,8 +86,8 @@ impl ExecutionContext<'_> {
         slots: &[Slot],
     ) -> Option<Flow> {
         let node = self.node;
-        let has_earlier = self.conn.must_forward();
-        let attempt = std::mem::take(&mut self.conn.session().local_attempt);
+        let has_earlier = self.session.must_forward();
+        let attempt = std::mem::take(&mut self.session.proxy_entry().local_attempt);
         let id = match lookup {
             CommandLookup::Command(id) if node.commands.info(id).arity.accepts(argv.len()) => id,
             _ => return has_earlier.then_some(Flow::Wait(Wait::Forward)),
@@ -102,14 +102,14 @@ impl ExecutionContext<'_> {
                 Flow::Wait(Wait::Forward)
             });
         }
-        self.conn.last_command = id.0;
+        self.caller.last_command = id.0;
         if let Err(stop) = self.admit(Origin::Forwarded, &self.for_admission(&request)) {
             return Some(self.reject_or_wait(id, stop));
         }
         if let Some(error) = self.proxy_error(&request) {
             return Some(self.reject(id, &error));
         }
-        if self.conn.transaction.is_some() {
+        if self.session.transaction.is_some() {
             return self.intercept_in_transaction(&request);
         }
         match policy {
@@ -132,13 +132,13 @@ impl ExecutionContext<'_> {
 
     /// Whether the command can join the earlier ones without a local reply.
     fn fits_window(&mut self, request: &Request<'_>) -> bool {
-        let window = &self.conn.session().window;
+        let window = &self.session.proxy_entry().window;
         window.kind == WindowKind::Pipelined
             && !window.pipeline.is_full()
             && request.is_pipelined()
             && !self.is_paused(Origin::Forwarded, &self.for_admission(request))
             && !self.writes_on_read_port(request)
-            && (!self.conn.needs_acl_check(request.id, request.argv)
+            && (!self.caller.needs_acl_check(request.id, request.argv)
                 || self.allows(request.id, request.argv))
     }
 
@@ -146,7 +146,7 @@ impl ExecutionContext<'_> {
     /// counts as a write here.
     fn for_admission<'r>(&self, request: &Request<'r>) -> pipeline::Request<'r> {
         let Request { id, info, argv, slots, policy } = *request;
-        let writes = match &self.conn.transaction {
+        let writes = match &self.session.transaction {
             Some(queue) if policy == Policy::Exec => {
                 queue.commands().any(|(id, _)| may_write(self.node.commands.info(id)))
             }
@@ -158,7 +158,7 @@ impl ExecutionContext<'_> {
 
     fn writes_on_read_port(&mut self, request: &Request<'_>) -> bool {
         request.info.flags.contains(Flags::WRITE)
-            && self.conn.session().endpoint == Endpoint::Reader
+            && self.session.proxy_entry().endpoint == Endpoint::Reader
     }
 
     /// The error for a command that cannot work through this port.
@@ -181,7 +181,9 @@ impl ExecutionContext<'_> {
             Policy::Split(_) if request.split_keys().is_none() => {
                 registry.arity_error(request.id).to_string()
             }
-            Policy::Split(_) if self.conn.transaction.is_none() || self.splits_transactions() => {
+            Policy::Split(_)
+                if self.session.transaction.is_none() || self.splits_transactions() =>
+            {
                 return None;
             }
             Policy::Split(_) => CROSS_SLOT_TRANSACTION.into(),
@@ -196,7 +198,9 @@ impl ExecutionContext<'_> {
         let role = self.admission.role;
         // The flag is read before the lease. If it is clear and the lease holds, the drain has yet
         // to begin, and will wait for this reply.
-        if !self.conn.is_proxy_client() || (!node.role.is_draining() && node.role.may_reply(role)) {
+        if !self.session.is_proxy_client()
+            || (!node.role.is_draining() && node.role.may_reply(role))
+        {
             return false;
         }
         let map = node.cluster.slot_map.load();
@@ -221,12 +225,12 @@ impl ExecutionContext<'_> {
     /// Prepares to run a simple command in place, if the entry has its slot.
     fn try_local(&mut self, request: &Request<'_>) -> bool {
         // Its keys are tracked under one ID and with one set of prefixes, wherever they are.
-        if self.conn.tracking.is_some() {
+        if self.session.tracking.is_some() {
             return false;
         }
         let node = self.node;
-        let client_id = self.conn.client.id;
-        let session = self.conn.session();
+        let client_id = self.caller.client.id;
+        let session = self.session.proxy_entry();
         let ([slot], Exec::Data(_), true) =
             (request.slots, request.info.exec, request.is_pipelined())
         else {
@@ -252,10 +256,10 @@ impl ExecutionContext<'_> {
 
     fn forward(&mut self, request: &Request<'_>) -> Flow {
         let Request { id, info, policy, argv, slots } = *request;
-        self.conn.last_command = id.0;
+        self.caller.last_command = id.0;
         self.prepare_window(info, argv);
         let target = self.target_for(slots.first().copied());
-        let window = &mut self.conn.session().window;
+        let window = &mut self.session.proxy_entry().window;
         match (policy, request.split_keys()) {
             (Policy::Split(merge), Some(keys)) if slots.len() > 1 => {
                 window.pipeline.push_split(argv, keys, may_write(info), merge)
@@ -285,7 +289,7 @@ impl ExecutionContext<'_> {
 
     /// Records the link and the script that a command needs.
     pub(super) fn prepare_window(&mut self, info: &CommandInfo, argv: Args<'_>) {
-        let window = &mut self.conn.session().window;
+        let window = &mut self.session.proxy_entry().window;
         window.needs_own_link |= !matches!(info.exec, Exec::Data(_));
         if let Exec::Script(invocation) = info.exec
             && let Some(script) =
@@ -304,7 +308,7 @@ impl ExecutionContext<'_> {
             (cursor_prefix(**node) ^ id) >> CURSOR_COUNTER_BITS == 0 && map.me() != Some(**node)
         };
         let target = Target::Node(*map.topology().nodes.keys().find(has_cursor)?);
-        let window = &mut self.conn.session().window;
+        let window = &mut self.session.proxy_entry().window;
         // Like a write, since a second attempt would skip a page.
         window.pipeline.push(target, argv, true);
         window.kind = WindowKind::Single;
@@ -316,7 +320,7 @@ impl ExecutionContext<'_> {
         let map = self.node.cluster.slot_map.load();
         let is_wait = request.policy == Policy::Wait;
         let topology = map.topology();
-        let session = self.conn.session();
+        let session = self.session.proxy_entry();
         let mut shards = peers::shards_with_data(&map);
         if is_wait && shards.iter().any(|shard| session.written.contains(topology, shard.id)) {
             shards.retain(|shard| session.written.contains(topology, shard.id));
@@ -347,10 +351,10 @@ impl ExecutionContext<'_> {
 
     /// Applies `CLIENT REPLY` to the command just added, or blocks the client on it.
     pub(super) fn finish_queueing(&mut self, may_block: bool) -> Flow {
-        if let Some(tracking) = &self.conn.tracking {
+        if let Some(tracking) = &self.session.tracking {
             let has_override = tracking.caching != Caching::Unset;
-            let tracks_reads = self.conn.tracks_reads();
-            let window = &mut self.conn.session().window;
+            let tracks_reads = self.session.tracks_reads();
+            let window = &mut self.session.proxy_entry().window;
             window.tracks_reads |= tracks_reads;
             // `CLIENT CACHING` applies to one command.
             if has_override && window.kind == WindowKind::Pipelined {
@@ -358,10 +362,10 @@ impl ExecutionContext<'_> {
             }
         }
         if may_block {
-            self.conn.session().window.needs_own_link = true;
-            blocking::wait_for_owner(self.conn);
-        } else if self.conn.reply_mode != ReplyMode::On {
-            self.conn.session().window.pipeline.suppress_last_reply();
+            self.session.proxy_entry().window.needs_own_link = true;
+            blocking::wait_for_owner(self.caller, self.session);
+        } else if self.caller.reply_mode != ReplyMode::On {
+            self.session.proxy_entry().window.pipeline.suppress_last_reply();
             self.suppress_reply(self.reply.len());
         }
         Flow::Next

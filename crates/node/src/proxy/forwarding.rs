@@ -88,25 +88,25 @@ impl Conn {
         stream: &Stream,
     ) -> Result<(), CloseReason> {
         let mut forwarder = Forwarder::new(worker, self);
-        while self.must_forward() {
-            self.client.set_flag(mark::FORWARDING, true);
-            forwarder.run_round(self.session()).await;
-            self.client.last_active.store(clock::unix_now().0, Ordering::Relaxed);
-            self.client.set_flag(mark::FORWARDING, false);
+        while self.session.must_forward() {
+            self.caller.client.set_flag(mark::FORWARDING, true);
+            forwarder.run_round(self.session.proxy_entry()).await;
+            self.caller.client.last_active.store(clock::unix_now().0, Ordering::Relaxed);
+            self.caller.client.set_flag(mark::FORWARDING, false);
             check_reply_size(
                 worker,
                 &forwarder.client,
-                self.session().window.pipeline.held_bytes(),
+                self.session.proxy_entry().window.pipeline.held_bytes(),
             )?;
-            if self.receives_pushes {
+            if self.session.receives_pushes {
                 pubsub::deliver_pending(worker);
             }
             let mut scratch = worker.take_scratch();
-            self.session().window.pipeline.take_replies(&mut scratch.reply);
+            self.session.proxy_entry().window.pipeline.take_replies(&mut scratch.reply);
             writing::finish_batch(worker, stream, self, scratch).await?;
         }
-        forwarder.finish(self.session());
-        worker.node.update_client_memory(&worker.node.live.load(), &self.client);
+        forwarder.finish(self.session.proxy_entry());
+        worker.node.update_client_memory(&worker.node.live.load(), &self.caller.client);
         Ok(())
     }
 }
@@ -118,12 +118,12 @@ pub async fn finish_batch(
     conn: &mut Conn,
     has_more_input: bool,
 ) -> Result<(), CloseReason> {
-    if conn.must_forward() {
+    if conn.session.must_forward() {
         // Boxed to keep the connection's future small.
         Box::pin(conn.forward(worker, stream)).await?;
     }
-    if conn.is_proxy_client() {
-        conn.session().has_timed_out &= has_more_input;
+    if conn.session.is_proxy_client() {
+        conn.session.proxy_entry().has_timed_out &= has_more_input;
     }
     Ok(())
 }
@@ -138,10 +138,10 @@ pub async fn block(
     input: &mut Vec<u8>,
 ) -> Result<UnblockReply, CloseReason> {
     let unblocked = Notify::new();
-    let wait = conn.blocked.as_ref().expect("the client is blocked").command();
+    let wait = conn.session.blocked.as_ref().expect("the client is blocked").command();
     let mut forwarder = Forwarder::new(worker, conn);
     forwarder.block = Some(Block { unblocked: &unblocked, deadline: None, is_cancelled: false });
-    let mut session = std::mem::take(conn.session());
+    let mut session = std::mem::take(conn.session.proxy_entry());
     let (reply, ended) = tokio::join!(
         async {
             let reply = forwarder.run_blocking(&mut session).await;
@@ -154,9 +154,9 @@ pub async fn block(
             ended
         },
     );
-    let pop = session.window.pop.filter(|_| conn.client.has_hung_up());
+    let pop = session.window.pop.filter(|_| conn.caller.client.has_hung_up());
     forwarder.finish(&mut session);
-    *conn.session() = Session { has_timed_out: false, ..session };
+    *conn.session.proxy_entry() = Session { has_timed_out: false, ..session };
     let Some(reply) = reply else { return ended };
     let Some(undo) = pop.and_then(|pop| pop.undo(&reply)) else {
         return Ok(UnblockReply::forwarded(reply));
@@ -164,7 +164,7 @@ pub async fn block(
     if delivery::deliver(worker, stream, conn, &reply).await {
         return Ok(UnblockReply::forwarded(Vec::new()));
     }
-    forwarder.put_back(conn.session(), undo.as_args()).await;
+    forwarder.put_back(conn.session.proxy_entry(), undo.as_args()).await;
     Err(CloseReason::Dropped)
 }
 
@@ -192,7 +192,7 @@ fn close_if_refused(link: &LinkLease, sent_bytes: usize, replies: &SegmentReplie
 
 impl<'w> Forwarder<'w> {
     fn new(worker: &'w Rc<Worker>, conn: &mut Conn) -> Forwarder<'w> {
-        let session = conn.session();
+        let session = conn.session.proxy_entry();
         let endpoint = session.endpoint;
         let kind = session.window.kind;
         worker
@@ -201,22 +201,27 @@ impl<'w> Forwarder<'w> {
             .proxy
             .forwarded_commands
             .fetch_add(session.window.pipeline.len() as u64, Ordering::Relaxed);
-        let user =
-            conn.account.as_ref().expect("only authenticated commands are forwarded").name.clone();
+        let user = conn
+            .caller
+            .account
+            .as_ref()
+            .expect("only authenticated commands are forwarded")
+            .name
+            .clone();
         Forwarder {
             worker,
-            client: conn.client.clone(),
+            client: conn.caller.client.clone(),
             options: Rc::new(LinkOptions {
                 user,
                 endpoint,
-                write_acks: conn.write_acks,
-                staleness_max: conn.staleness_max,
+                write_acks: conn.caller.write_acks,
+                staleness_max: conn.caller.staleness_max,
             }),
-            db: conn.db,
-            protocol: conn.protocol,
-            no_touch: conn.no_touch,
-            order: conn.command_order(&worker.node.live.load().settings),
-            reader: conn.remote_reader().filter(|_| conn.tracking.is_some()),
+            db: conn.caller.db,
+            protocol: conn.caller.protocol,
+            no_touch: conn.caller.no_touch,
+            order: conn.session.command_order(&worker.node.live.load().settings),
+            reader: conn.session.remote_reader().filter(|_| conn.session.tracking.is_some()),
             // A watched transaction gets no second attempt.
             sends_scripts: kind == WindowKind::WatchedExec,
             prefers_replicas: endpoint == Endpoint::Reader && !matches!(kind, WindowKind::Watch(_)),

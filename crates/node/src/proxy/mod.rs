@@ -31,6 +31,7 @@ use slotward_types::Slot;
 use crate::execution::conn::Conn;
 use crate::execution::context::{ExecutionContext, Flow};
 use crate::execution::prepare::{PreparedCommand, slots_of};
+use crate::execution::session::ClientSession;
 pub use owner::SegmentState;
 pub(crate) use pool::LinkPool;
 use session::Session;
@@ -53,12 +54,14 @@ pub enum ProxyState {
 impl Conn {
     /// Sets up a connection that a cluster node accepted on a proxy port.
     pub fn start_proxy_session(&mut self, endpoint: Endpoint) {
-        self.readonly = endpoint == Endpoint::Reader;
-        self.client.set_flag(mark::READER, self.readonly);
-        self.client.set_flag(mark::PROXY_CLIENT, true);
-        self.proxy = Some(Box::new(ProxyState::Entry(Session::new(endpoint))));
+        self.caller.readonly = endpoint == Endpoint::Reader;
+        self.caller.client.set_flag(mark::READER, self.caller.readonly);
+        self.caller.client.set_flag(mark::PROXY_CLIENT, true);
+        self.session.proxy = Some(Box::new(ProxyState::Entry(Session::new(endpoint))));
     }
+}
 
+impl ClientSession {
     /// Whether the client sees the cluster as a single server.
     #[inline]
     pub fn is_proxy_client(&self) -> bool {
@@ -81,12 +84,12 @@ impl Conn {
     /// Overrides `proxy-order`. Any other client's commands run in order anyway.
     pub fn set_command_order(&mut self, order: Option<CommandOrder>) {
         if self.is_proxy_client() {
-            self.session().order = order;
+            self.proxy_entry().order = order;
         }
     }
 
     fn command_order(&mut self, settings: &Settings) -> CommandOrder {
-        self.session().order.unwrap_or_else(|| {
+        self.proxy_entry().order.unwrap_or_else(|| {
             // The tools work on bulks of independent keys.
             if self.client.names.lock().name == TOOL_NAME {
                 return CommandOrder::Slot;
@@ -95,7 +98,7 @@ impl Conn {
         })
     }
 
-    fn session(&mut self) -> &mut Session {
+    fn proxy_entry(&mut self) -> &mut Session {
         match self.proxy.as_deref_mut() {
             Some(ProxyState::Entry(session)) => session,
             _ => unreachable!("the connection is a proxy client"),
@@ -113,7 +116,7 @@ impl ExecutionContext<'_> {
         slots: &[Slot],
     ) -> Option<Flow> {
         let slots = slots_of(prepared, slots);
-        match self.conn.is_proxy_client() {
+        match self.session.is_proxy_client() {
             true => self.intercept_at_entry(prepared.lookup(), argv, slots),
             false => self.intercept_at_owner(prepared.lookup(), argv, slots),
         }
@@ -123,12 +126,12 @@ impl ExecutionContext<'_> {
     /// must get the error.
     pub(crate) fn retry_through_proxy(&mut self, error: &str) -> Option<Flow> {
         // A running transaction or script may already have written.
-        if self.conn.proxy.is_none() || self.conn.pending_effects.is_some() {
+        if self.session.proxy.is_none() || self.unit.is_atomic() {
             return None;
         }
         let rejection = self.rejection_for(error)?;
-        match self.conn.is_proxy_client() {
-            true => self.conn.session().on_local_rejection().then_some(Flow::Outdated),
+        match self.session.is_proxy_client() {
+            true => self.session.proxy_entry().on_local_rejection().then_some(Flow::Outdated),
             false => Some(self.reject_segment(&rejection)),
         }
     }

@@ -14,9 +14,9 @@ use super::ProxyState;
 use super::header::{Header, flag};
 use crate::execution::admission::READ_ONLY;
 use crate::execution::call::Exec;
-use crate::execution::conn::Conn;
 use crate::execution::context::{ExecutionContext, Flow, Wait};
 use crate::execution::script;
+use crate::execution::session::ClientSession;
 
 /// After this many reply bytes, the rest of a segment is skipped. The entry sends it again once the
 /// client has read, which gives backpressure without stalling a shared link.
@@ -40,7 +40,7 @@ pub struct SegmentState {
     output_start: Option<u64>,
 }
 
-impl Conn {
+impl ClientSession {
     /// Whether this is a link that several clients use. Closing it would fail all of their commands.
     pub fn is_shared_link(&self) -> bool {
         let Some(ProxyState::Owner(segment)) = self.proxy.as_deref() else { return false };
@@ -56,7 +56,7 @@ impl Conn {
 
 impl ExecutionContext<'_> {
     fn segment(&mut self) -> &mut SegmentState {
-        match self.conn.proxy.as_deref_mut() {
+        match self.session.proxy.as_deref_mut() {
             Some(ProxyState::Owner(segment)) => segment,
             _ => unreachable!("the connection is a link"),
         }
@@ -89,9 +89,9 @@ impl ExecutionContext<'_> {
         if segment.is_rejected || self.is_segment_full() {
             return Some(self.reject_segment(&Rejection::Skipped));
         }
-        self.conn.asking = segment.flags & flag::ASKING != 0;
+        self.session.asking = segment.flags & flag::ASKING != 0;
         if !self.admission.role.is_master()
-            && !self.conn.readonly
+            && !self.caller.readonly
             && !matches!(policy, Policy::AllNodes | Policy::Cursor)
         {
             let map = node.cluster.slot_map.load();
@@ -104,7 +104,7 @@ impl ExecutionContext<'_> {
         }
         match (policy, info.exec) {
             // The client's writes came over other links.
-            (Policy::Wait, _) => self.conn.last_write = node.replication.last_write_offset(),
+            (Policy::Wait, _) => self.caller.last_write = node.replication.last_write_offset(),
             // Keys that have migrated must be watched at the target.
             (Policy::Watch, _) => {
                 let error = self.route_queued(id, argv, info.flags, slots).err()?;
@@ -126,16 +126,16 @@ impl ExecutionContext<'_> {
             return self.reject_segment(&Rejection::Skipped);
         }
         self.append_staged();
-        self.conn.begin_transaction();
+        self.session.begin_transaction();
         self.reply.ok();
         Flow::Next
     }
 
     /// Rejects a command on a shared link if it may wait for long. Returns whether it did.
     pub(crate) fn reject_if_link_would_stall(&mut self, wait: &Wait) -> bool {
-        let would_stall = self.conn.is_shared_link()
+        let would_stall = self.session.is_shared_link()
             && match wait {
-                Wait::Barrier | Wait::Snapshot(_) => self.conn.transaction.is_none(),
+                Wait::Barrier | Wait::Snapshot(_) => self.session.transaction.is_none(),
                 Wait::Load | Wait::FreeMemory => true,
                 Wait::Pause { .. } | Wait::Slot(_) | Wait::Exec => {
                     self.node.pause.client_mode() == Paused::Writes
@@ -162,34 +162,35 @@ impl ExecutionContext<'_> {
         let reader_if = |flag: u8| reader.filter(|_| flags & flag != 0);
         *self.segment() =
             SegmentState { flags, reader: reader_if(flag::TRACK_READS), ..SegmentState::default() };
-        let conn = &mut *self.conn;
         // Only such connections have their reads checked for tracking.
-        conn.receives_pushes |= reader.is_some();
-        let writer_id = reader_if(flag::NO_LOOP).map_or(conn.client.id, RemoteReader::id);
-        conn.client.set_writer_id(writer_id);
-        conn.db = (db.0 < self.node.keyspace.databases()).then_some(db).ok_or(NO_DATABASE)?;
-        if conn.transaction.is_some() || (!conn.watched.is_empty() && flags & flag::KEEP_WATCH == 0)
+        self.session.receives_pushes |= reader.is_some();
+        let writer_id = reader_if(flag::NO_LOOP).map_or(self.caller.client.id, RemoteReader::id);
+        self.caller.client.set_writer_id(writer_id);
+        self.caller.db =
+            (db.0 < self.node.keyspace.databases()).then_some(db).ok_or(NO_DATABASE)?;
+        if self.session.transaction.is_some()
+            || (!self.session.watched.is_empty() && flags & flag::KEEP_WATCH == 0)
         {
-            conn.end_transaction();
+            self.session.end_transaction();
         }
-        conn.no_touch = flags & flag::NO_TOUCH != 0;
-        conn.set_protocol(
+        self.caller.no_touch = flags & flag::NO_TOUCH != 0;
+        self.caller.set_protocol(
             if flags & flag::RESP3 != 0 { Protocol::Resp3 } else { Protocol::Resp2 },
             self.reply,
         );
-        conn.client.set_forwarded_for(address);
-        name.clone_into(&mut conn.client.names.lock().name);
+        self.caller.client.set_forwarded_for(address);
+        name.clone_into(&mut self.caller.client.names.lock().name);
         scripts.iter().for_each(|text| script::cache_text(self.node, text, self.admission.now));
         Ok(())
     }
 
     fn is_segment_full(&mut self) -> bool {
-        let client = &self.conn.client;
+        let client = &self.caller.client;
         let output = client.bytes_out.get()
             + client.output_bytes.load(Ordering::Relaxed)
             + self.reply.bytes_after(0) as u64;
         let start = *self.segment().output_start.get_or_insert(output);
-        output > start + SEGMENT_REPLY_BYTES_MAX && self.conn.transaction.is_none()
+        output > start + SEGMENT_REPLY_BYTES_MAX && self.session.transaction.is_none()
     }
 
     pub(super) fn reject_segment(&mut self, rejection: &Rejection<'_>) -> Flow {
@@ -213,7 +214,7 @@ impl ExecutionContext<'_> {
                 return None;
             }
             "STALE" if self.admission.role.is_master() => return None,
-            "READONLY" if !self.conn.readonly => None,
+            "READONLY" if !self.caller.readonly => None,
             "CLUSTERDOWN" | "LOADING" | "MASTERDOWN" | "STALE" | "TRYAGAIN" => {
                 Some(Rejection::Unavailable(error.into()))
             }

@@ -15,7 +15,7 @@ use crate::execution::transaction::{Transaction, WATCH_INSIDE_MULTI, execabort_e
 impl ExecutionContext<'_> {
     pub(super) fn forward_watch(&mut self, request: &Request<'_>) -> Flow {
         let slot = request.slots[0];
-        let session = self.conn.session();
+        let session = self.session.proxy_entry();
         if session.watch.as_ref().is_some_and(|watch| watch.slot != slot) {
             return self.reject(request.id, CROSS_SLOT);
         }
@@ -47,19 +47,19 @@ impl ExecutionContext<'_> {
     /// Returns `None` if the transaction is aborted or needs no other node.
     fn forward_exec(&mut self, exec: &Request<'_>) -> Option<Flow> {
         let node = self.node;
-        let watched_slot = self.conn.session().watch.as_ref().map(|watch| watch.slot);
+        let watched_slot = self.session.proxy_entry().watch.as_ref().map(|watch| watch.slot);
         let has_owner = |id| {
             matches!(
                 node.network.proxy.policy(node.commands.registry(), id),
                 Policy::Owner | Policy::Split(_)
             )
         };
-        let transaction = self.conn.transaction.take_if(|transaction| {
+        let transaction = self.session.transaction.take_if(|transaction| {
             !transaction.is_aborted()
                 && (watched_slot.is_some() || transaction.commands().any(|(id, _)| has_owner(id)))
         })?;
-        let watch = self.conn.session().watch.take();
-        self.conn.end_transaction();
+        let watch = self.session.proxy_entry().watch.take();
+        self.session.end_transaction();
         let (first_slot, is_cross_slot) = match self.transaction_slot(&transaction, watched_slot) {
             Ok(found) => found,
             Err(error) => return Some(self.reject(exec.id, &error)),
@@ -75,16 +75,16 @@ impl ExecutionContext<'_> {
             .commands()
             .for_each(|(id, argv)| self.prepare_window(node.commands.info(id), argv));
         if is_cross_slot && let Some(first_slot) = first_slot {
-            let order = self.conn.command_order(&self.admission.live.settings);
+            let order = self.session.command_order(&self.admission.live.settings);
             let split = self.split_transaction(&transaction, order, first_slot);
-            let window = &mut self.conn.session().window;
+            let window = &mut self.session.proxy_entry().window;
             window.pipeline.push_split_transaction(split, exec.argv);
             window.kind = WindowKind::Single;
             return Some(self.finish_queueing(false));
         }
         let target = self.target_for(first_slot);
         let writes = transaction.commands().any(|(id, _)| may_write(node.commands.info(id)));
-        let session = self.conn.session();
+        let session = self.session.proxy_entry();
         session.window.pipeline.push_transaction(
             target,
             transaction.commands().map(|(_, argv)| argv),

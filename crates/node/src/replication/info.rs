@@ -176,7 +176,7 @@ fn copy_fields(copy: &CopyReport) -> String {
 pub fn role(call: &mut NodeCall<'_>) -> CommandResult {
     let replication = &call.node.replication;
     let offset = replication.offset().0 as i64;
-    let is_proxied = call.conn.is_proxy_client();
+    let is_proxied = call.session.is_proxy_client();
     if replication.is_following() && !is_proxied {
         let target = replication.link.target();
         let (host, port) =

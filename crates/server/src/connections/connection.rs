@@ -16,10 +16,11 @@ use std::time::Duration;
 use slotward_commands::CmdError;
 use slotward_node::Node;
 use slotward_node::execution::admission::Admission;
-use slotward_node::execution::backpressure;
 use slotward_node::execution::batch::{Batch, BatchRemainder, LARGE_REQUEST_SLACK};
 use slotward_node::execution::blocking::{self, UnblockReply};
+use slotward_node::execution::caller::Caller;
 use slotward_node::execution::conn::{CloseReason, Conn, DetachedConnection, TakeoverFn};
+use slotward_node::execution::delay::Point;
 use slotward_node::execution::in_sync::WriteAcks;
 use slotward_node::execution::output_buffer;
 use slotward_node::execution::prepare::PreparedCommand;
@@ -31,6 +32,7 @@ use slotward_node_base::platform::stream::{AcceptedSocket, Peer, Stream, poll_re
 use slotward_node_base::services::acl::Account;
 use slotward_node_base::services::client_buffers::Buffer;
 use slotward_node_base::services::clients::{Client, mark};
+use slotward_node_base::services::pubsub::Mailbox;
 use slotward_resp::{CommandDecoder, Span};
 use slotward_uring::Ring;
 use tokio::io::AsyncReadExt;
@@ -96,9 +98,10 @@ impl Exit {
     /// The end of a connection whose replies have all been written or buffered.
     fn between_requests(conn: &Conn) -> Exit {
         // A push message may be half written, and a forwarded or blocked command may yet run.
-        let is_settled =
-            !conn.mailbox.has_messages() && conn.proxy.is_none() && conn.blocked.is_none();
-        match conn.client.is_evicted() && is_settled {
+        let is_settled = !conn.session.mailbox().has_messages()
+            && conn.session.proxy.is_none()
+            && conn.session.blocked.is_none();
+        match conn.caller.client.is_evicted() && is_settled {
             true => Exit::Evicted,
             false => CloseReason::Closed.into(),
         }
@@ -163,9 +166,10 @@ async fn open(
     // The waker is stable for the task's lifetime.
     let waker = std::future::poll_fn(|context| Poll::Ready(context.waker().clone())).await;
     let account = certificate_account(node, &stream).or_else(|| node.acl.implicit_account());
-    let mut conn = Conn::new(client, account, waker);
-    conn.reservation = reservation;
-    worker.subscribers.borrow_mut().register(&conn.mailbox);
+    let mailbox = Rc::new(Mailbox::new(client.clone(), waker));
+    let mut conn = Conn::new(&worker, Caller::new(client, account), mailbox);
+    conn.session.reservation = reservation;
+    worker.subscribers.borrow_mut().register(conn.session.mailbox());
     if let Some(endpoint) = endpoint.filter(|_| node.is_cluster()) {
         conn.start_proxy_session(endpoint);
         Box::pin(peers::wait_for_routes(node)).await;
@@ -181,10 +185,9 @@ impl Connection {
     pub(super) fn new(
         worker: Rc<Worker>,
         stream: Stream,
-        mut conn: Conn,
+        conn: Conn,
         limiter: Rc<ConnectionLimiter>,
     ) -> Connection {
-        conn.pending_reply_count = worker.pending_replies.clone();
         Connection { worker, stream, conn, input: QueryBuffer::default(), limiter }
     }
 
@@ -217,7 +220,7 @@ impl Connection {
                     .await;
             }
         };
-        if conn.output_buffer.is_some() && end != CloseReason::Dropped {
+        if conn.output.buffer.is_some() && end != CloseReason::Dropped {
             // An error means that the client has disconnected.
             let _ignored = Box::pin(output_buffer::drain(&worker, &stream, &mut conn)).await;
         }
@@ -225,20 +228,20 @@ impl Connection {
             limiter.acquire(&worker).await;
         }
         let node = &worker.node;
-        let client = conn.client.clone();
-        conn.end_transaction();
-        conn.unsubscribe_all(&worker);
-        conn.disable_tracking(node);
-        conn.set_write_acks(node, WriteAcks::Default);
+        let client = conn.caller.client.clone();
+        conn.session.end_transaction();
+        conn.session.unsubscribe_all(&worker);
+        conn.session.disable_tracking(node);
+        conn.caller.set_write_acks(node, WriteAcks::Default);
         node.observe.remove_monitor(&client);
         worker.subscribers.borrow_mut().unregister(client.id);
-        if is_evicted && conn.output_buffer.is_none() {
+        if is_evicted && conn.output.buffer.is_none() {
             input = QueryBuffer::default();
             client.buffers.clear();
             Box::pin(refuse_request(&worker, &mut stream, &mut conn, EVICTED.to_owned())).await;
         }
-        let takeover = conn.takeover.take();
-        let handshake = conn.replconf.take();
+        let takeover = conn.session.takeover.take();
+        let handshake = conn.session.replconf.take();
         drop(conn);
         client.buffers.clear();
         let detached =
@@ -314,7 +317,7 @@ async fn request_loop(
     let mut has_unread = !input.buffer.is_empty();
     loop {
         let mut unblocked = None;
-        if conn.blocked.is_some() {
+        if conn.session.blocked.is_some() {
             // Boxed to keep the connection's future small.
             match Box::pin(wait_unblocked(worker, stream, conn, &mut input.buffer)).await {
                 Ok(reply) => unblocked = Some(reply),
@@ -334,15 +337,15 @@ async fn request_loop(
             },
             Ok(WakeEvent::Eof) => return Exit::between_requests(conn),
             Err(error) => {
-                tracing::debug!(client = conn.client.id, %error, "a connection broke");
+                tracing::debug!(client = conn.caller.client.id, %error, "a connection broke");
                 return CloseReason::Closed.into();
             }
         };
         if let Err(reason) = serve_batch(worker, stream, conn, input, scratch, unblocked).await {
             return reason.into();
         }
-        if conn.proxy.is_some()
-            && conn.blocked.is_none()
+        if conn.session.proxy.is_some()
+            && conn.session.blocked.is_none()
             && let Err(reason) =
                 forwarding::finish_batch(worker, stream, conn, !input.buffer.is_empty()).await
         {
@@ -354,11 +357,13 @@ async fn request_loop(
             *input = QueryBuffer::default();
             return Box::pin(refuse_request(worker, stream, conn, error.to_string())).await.into();
         }
-        if conn.client.is_killed() {
+        if conn.caller.client.is_killed() {
             return Exit::between_requests(conn);
         }
-        if conn.throttle.is_due && conn.blocked.is_none() {
-            Box::pin(backpressure::wait(worker, conn)).await;
+        if Point::AfterBatch.is_due(worker, conn)
+            && let Err(reason) = Box::pin(Point::AfterBatch.wait(worker, Some(stream), conn)).await
+        {
+            return reason.into();
         }
         if worker.load().may_move(&conn.load)
             && conn.is_movable()
@@ -376,7 +381,7 @@ async fn wait_unblocked(
     conn: &mut Conn,
     input: &mut Vec<u8>,
 ) -> Result<UnblockReply, CloseReason> {
-    match conn.must_forward() {
+    match conn.session.must_forward() {
         true => Box::pin(forwarding::block(worker, stream, conn, input)).await,
         false => blocking::sleep(worker, stream, conn, input).await,
     }
@@ -401,11 +406,11 @@ async fn receive(
 ) -> io::Result<WakeEvent> {
     if !input.buffer.is_empty() {
         reserve_input(input);
-        input.publish_size(&conn.client);
-        worker.node.update_client_memory(&worker.node.live.load(), &conn.client);
+        input.publish_size(&conn.caller.client);
+        worker.node.update_client_memory(&worker.node.live.load(), &conn.caller.client);
     }
     let received = std::future::poll_fn(|context| {
-        let is_flushed = conn.output_buffer.is_none()
+        let is_flushed = conn.output.buffer.is_none()
             || match output_buffer::poll(worker, stream, conn, context) {
                 Poll::Ready(Ok(())) => true,
                 Poll::Ready(Err(_)) => return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into())),
@@ -429,7 +434,9 @@ async fn receive(
             }
             Poll::Ready(Err(error)) => Poll::Ready(Err(error)),
             // Push messages must follow earlier replies.
-            Poll::Pending if is_flushed && conn.mailbox.has_messages() => Poll::Ready(Ok(None)),
+            Poll::Pending if is_flushed && conn.session.mailbox().has_messages() => {
+                Poll::Ready(Ok(None))
+            }
             Poll::Pending => Poll::Pending,
         }
     })
@@ -437,7 +444,7 @@ async fn receive(
     let Some((read, scratch)) = received else { return Ok(WakeEvent::Push) };
     worker.stats.bytes_in.add(read as u64);
     worker.stats.reads.add(1);
-    conn.client.bytes_in.add(read as u64);
+    conn.caller.client.bytes_in.add(read as u64);
     Ok(if read > 0 { WakeEvent::Input(scratch) } else { WakeEvent::Eof })
 }
 
@@ -481,38 +488,39 @@ async fn serve_batch(
         &mut scratch.read_buffer
     });
     scratch.spans.append(&mut input.spans);
-    scratch.reply.set_protocol(conn.protocol);
+    scratch.reply.set_protocol(conn.caller.protocol);
     // Encryption copies anyway, and would make a record of each part.
     scratch.reply.set_sharing(!matches!(stream, Stream::Tls(_)));
-    conn.client.record_input(buffer.len(), 0);
+    conn.caller.client.record_input(buffer.len(), 0);
     let mut batch = Batch::new(worker, conn, &mut scratch, Admission::new(&worker.node));
+    batch.stream = Some(stream);
     batch.owns_input = uses_query_buffer;
     batch.apply_conn_options();
     batch.scratch.effects.set_event_mask(batch.admission.live.data.notify);
     if let Some(unblocked) = unblocked {
         batch.context().deliver(unblocked)?;
-        if batch.conn.closing {
-            batch.flush(stream).await?;
+        if batch.conn.session.closing {
+            batch.flush().await?;
             return Err(CloseReason::Closed);
         }
     }
-    if batch.conn.receives_pushes {
+    if batch.conn.session.receives_pushes {
         batch.context().deliver_messages();
     }
     let (result, busy_ticks) =
-        clock::time_polls(pin!(batch.run(stream, &mut buffer, &mut input.decoder))).await;
+        clock::time_polls(pin!(batch.run(&mut buffer, &mut input.decoder))).await;
     batch.publish_client_state(busy_ticks);
     let remainder = match result {
         Ok(remainder) if !remainder.ends_connection => remainder,
         outcome => {
-            if let (Ok(remainder), Some(_)) = (&outcome, &conn.takeover) {
+            if let (Ok(remainder), Some(_)) = (&outcome, &conn.session.takeover) {
                 input.buffer = buffer.split_off(remainder.consumed);
             }
             if !uses_query_buffer {
                 buffer.clear();
                 scratch.read_buffer = buffer;
             }
-            let taken_over = conn.takeover.is_some();
+            let taken_over = conn.session.takeover.is_some();
             return Err(match outcome {
                 Err(reason) => reason,
                 Ok(_) if taken_over => CloseReason::TakenOver,
@@ -520,17 +528,17 @@ async fn serve_batch(
             });
         }
     };
-    if conn.blocked.is_some() || conn.client.is_killed() {
+    if conn.session.blocked.is_some() || conn.caller.client.is_killed() {
         // The remaining input is parsed again after unblocking, or never.
         input.decoder = CommandDecoder::default();
         scratch.group.clear();
         scratch.spans.clear();
     }
     save_partial_command(input, &mut scratch, buffer, uses_query_buffer, &remainder);
-    input.publish_size(&conn.client);
+    input.publish_size(&conn.caller.client);
     writing::finish_batch(worker, stream, conn, scratch).await?;
-    if conn.output_buffer.is_some() {
-        worker.node.update_client_memory(&worker.node.live.load(), &conn.client);
+    if conn.output.buffer.is_some() {
+        worker.node.update_client_memory(&worker.node.live.load(), &conn.caller.client);
     }
     check_query_buffer_limit(worker, conn, input)
 }
@@ -571,11 +579,11 @@ fn check_query_buffer_limit(
     // The input of a shared link is the sum of many small requests, which their entry has limited.
     if bytes > 0
         && bytes > worker.node.live.load().settings.client_query_buffer_limit
-        && !conn.is_shared_link()
+        && !conn.session.is_shared_link()
     {
         worker.node.stats.input_limit_disconnects.fetch_add(1, Ordering::Relaxed);
         tracing::warn!(
-            client = conn.client.id,
+            client = conn.caller.client.id,
             "closing a client that exceeded client-query-buffer-limit"
         );
         return Err(CloseReason::Closed);

@@ -9,12 +9,12 @@ use std::task::Poll;
 use std::time::Duration;
 
 use slotward_node::Node;
+use slotward_node::execution::caller::Caller;
 use slotward_node::execution::conn::Conn;
 use slotward_node::execution::in_sync::WriteAcks;
-use slotward_node::execution::relocation::{ConnOptions, Invitation, MovedConnection};
+use slotward_node::execution::relocation::{Invitation, MovedConnection};
 use slotward_node::execution::worker::{Job, Worker};
 use slotward_node_base::platform::stream::Stream;
-use slotward_node_base::services::clients::Client;
 use slotward_node_base::services::pubsub::Mailbox;
 use slotward_uring::Ring;
 use tokio::sync::oneshot;
@@ -34,9 +34,10 @@ pub(super) async fn try_reassign(worker: &Worker, conn: &mut Conn) -> Option<Des
     let mut load = conn.load;
     let target = worker.load().claim_move(worker.index.into(), &mut load)?;
     let ((ready, is_ready), (destination, arrival)) = (oneshot::channel(), oneshot::channel());
-    worker
-        .node
-        .send(target, Job::Adopt(Invitation { client: conn.client.clone(), ready, arrival }));
+    worker.node.send(
+        target,
+        Job::Adopt(Invitation { client: conn.caller.client.clone(), ready, arrival }),
+    );
     if !matches!(timeout(READY_TIMEOUT, is_ready).await, Ok(Ok(()))) {
         // Otherwise each batch would wait for a blocked worker, which may be the one that gives
         // the orders.
@@ -44,7 +45,7 @@ pub(super) async fn try_reassign(worker: &Worker, conn: &mut Conn) -> Option<Des
         return None;
     }
     // A push message may have arrived meanwhile.
-    if !conn.is_movable() || !conn.client.try_set_worker(target as u16) {
+    if !conn.is_movable() || !conn.caller.client.try_set_worker(target as u16) {
         return None;
     }
     conn.load = load;
@@ -58,15 +59,15 @@ pub(super) async fn depart(
     conn: Conn,
     destination: Destination,
 ) {
-    let client = conn.client.clone();
-    let options = conn.into_options();
+    let client = conn.caller.client.clone();
+    let Conn { caller, load, .. } = conn;
     worker.subscribers.borrow_mut().unregister(client.id);
     // Any failure closes the socket, whose descriptor may be reused at once.
     client.detach_socket();
     match stream.into_accepted(&client.peer, &mut unread).await {
         // The receiver is dropped only at shutdown.
-        Ok(socket) => drop(destination.send(MovedConnection { socket, unread, options })),
-        Err(error) => abandon(&worker.node, &client, options, &error),
+        Ok(socket) => drop(destination.send(MovedConnection { socket, unread, caller, load })),
+        Err(error) => abandon(&worker.node, caller, &error),
     }
 }
 
@@ -86,31 +87,26 @@ pub(super) async fn adopt(
     worker.subscribers.borrow_mut().register(&mailbox);
     // If the other worker has just given up, `arrival` reports it.
     let _closed = ready.send(());
-    let Ok(MovedConnection { socket, unread, options }) = arrival.await else {
+    let Ok(MovedConnection { socket, unread, caller, load }) = arrival.await else {
         return worker.subscribers.borrow_mut().unregister_mailbox(&mailbox);
     };
     let stream = match socket.into_stream(ring.as_ref()) {
         Ok(stream) => stream,
         Err(error) => {
             worker.subscribers.borrow_mut().unregister_mailbox(&mailbox);
-            return abandon(&worker.node, &client, options, &error);
+            return abandon(&worker.node, caller, &error);
         }
     };
     client.set_socket(std::os::fd::AsRawFd::as_raw_fd(&stream));
     worker.node.stats.shared.connections_moved.fetch_add(1, Ordering::Relaxed);
-    let connection = Connection::new(worker, stream, options.into_conn(mailbox), limiter);
+    let conn = Conn { load, ..Conn::new(&worker, caller, mailbox) };
+    let connection = Connection::new(worker, stream, conn, limiter);
     connection.with_unread(unread).run().await;
 }
 
 /// Releases what a connection has registered, after its socket was closed on the way.
-fn abandon(
-    node: &Node,
-    client: &std::sync::Arc<Client>,
-    options: ConnOptions,
-    error: &std::io::Error,
-) {
-    tracing::warn!(client = client.id, %error, "cannot move a connection to another worker");
-    let mailbox = Mailbox::new(client.clone(), std::task::Waker::noop().clone());
-    options.into_conn(Rc::new(mailbox)).set_write_acks(node, WriteAcks::Default);
-    unregister(node, client);
+fn abandon(node: &Node, mut caller: Caller, error: &std::io::Error) {
+    tracing::warn!(client = caller.client.id, %error, "cannot move a connection to another worker");
+    caller.set_write_acks(node, WriteAcks::Default);
+    unregister(node, &caller.client);
 }

@@ -68,7 +68,7 @@ impl ExecutionContext<'_> {
         if origin.runs(Check::Permissions) {
             self.check_permissions(origin, request)?;
         }
-        if origin.runs(Check::Reserved) && self.conn.reservation.is_some() {
+        if origin.runs(Check::Reserved) && self.session.reservation.is_some() {
             self.check_reserved(request)?;
         }
         if origin.runs(Check::Subscriber) {
@@ -145,7 +145,7 @@ impl ExecutionContext<'_> {
         }
         // A dry run must not end the module's command.
         let is_dry_run = matches!(origin, Origin::Module(_, options) if options.is_dry_run);
-        if self.conn.proxy.is_some()
+        if self.session.proxy.is_some()
             && !is_dry_run
             && let Some(error) = self.proxy_error_in_script(request.id)
         {
@@ -156,9 +156,9 @@ impl ExecutionContext<'_> {
 
     #[inline(always)]
     fn check_subscriber(&self, request: &Request<'_>) -> Result<(), Stop> {
-        if self.conn.receives_pushes
+        if self.session.receives_pushes
             && !request.flags.contains(Flags::WHILE_SUBSCRIBED)
-            && self.conn.is_in_subscriber_mode()
+            && self.caller.is_in_subscriber_mode()
         {
             return Err(self.subscriber_error(request));
         }
@@ -405,7 +405,7 @@ impl ExecutionContext<'_> {
                 return false;
             }
             Origin::Forwarded
-                if self.conn.transaction.is_some() && !flags.contains(Flags::RUNS_QUEUE) =>
+                if self.session.transaction.is_some() && !flags.contains(Flags::RUNS_QUEUE) =>
             {
                 return false;
             }

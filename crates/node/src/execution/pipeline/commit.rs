@@ -5,7 +5,7 @@ use slotward_keyspace::Locked;
 
 use super::{Completion, Ready};
 use crate::execution::call::CommandResult;
-use crate::execution::conn::ReplyMode;
+use crate::execution::caller::ReplyMode;
 use crate::execution::context::ExecutionContext;
 
 impl ExecutionContext<'_> {
@@ -18,7 +18,7 @@ impl ExecutionContext<'_> {
         locked: &mut Locked<'static>,
     ) {
         // First, because the log must have an `LPUSH` before the `BLPOP` that it unblocks.
-        if self.conn.pending_effects.is_some() {
+        if self.unit.is_atomic() {
             self.append_pending_effects(locked);
         }
         // Before the blocked clients, whose commands have their own time and statistics.
@@ -30,7 +30,7 @@ impl ExecutionContext<'_> {
             // Their effects go straight to the log, so the batched writes must be appended first.
             self.end_staging();
             if let Err(contended) = self.serve_blocked(locked) {
-                self.conn.unserved_slots.extend(contended.ready);
+                self.unit.unserved_slots.extend(contended.ready);
             }
         }
         // Last, because the blocked clients may have changed keys too.
@@ -50,22 +50,22 @@ impl ExecutionContext<'_> {
 
     /// Appends the effects of a transaction or script as one unit, so that no replica gets only some.
     fn append_pending_effects(&mut self, locked: &Locked<'static>) {
-        let Some(effects) = self.conn.pending_effects.take() else { return };
+        let Some(effects) = self.unit.pending_effects.take() else { return };
         if effects.is_empty() {
             return;
         }
         let mut slots = locked.slots();
         let only_slot = slots.next().filter(|_| slots.next().is_none());
         self.node.replication.append_timestamp(self.admission.now);
-        self.conn.last_write = self.node.replication.append(only_slot, &effects.as_commands());
+        self.caller.last_write = self.node.replication.append(only_slot, &effects.as_commands());
     }
 
     /// Ends a command whose effects the enclosing transaction or script commits. Its reply is part of
     /// theirs, so `CLIENT REPLY` does not suppress it.
     #[inline]
     pub(crate) fn complete_nested(&mut self, completion: Completion<'_>) {
-        let reply_mode = std::mem::replace(&mut self.conn.reply_mode, ReplyMode::On);
+        let reply_mode = std::mem::replace(&mut self.caller.reply_mode, ReplyMode::On);
         self.finish_command(completion);
-        self.conn.reply_mode = reply_mode;
+        self.caller.reply_mode = reply_mode;
     }
 }

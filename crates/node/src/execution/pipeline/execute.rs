@@ -51,7 +51,7 @@ impl ExecutionContext<'_> {
         self.effects.clear();
         // This changes only in a barrier action, so it is stable until the effects are appended.
         self.effects.set_propagating(self.node.replication.is_propagating());
-        self.conn.pin_role_in_slot(self.admission.role);
+        self.output.pin_role_in_slot(self.admission.role);
         // Only reads get a limit. A write must not lose its reply, so its handler checks the size first.
         self.limit_reply(!request.writes());
         let is_recorded = self.start_recording(request, locked);
@@ -61,7 +61,7 @@ impl ExecutionContext<'_> {
 
         if request.flags.contains(Flags::READ) {
             // Under the lock, so that no write falls between the read and its tracking.
-            if self.conn.receives_pushes {
+            if self.session.receives_pushes {
                 self.track_read(request);
             }
             self.worker.stats.hits.add(hits.into());
@@ -97,9 +97,9 @@ impl ExecutionContext<'_> {
         let node = self.node;
         let admission = self.admission;
         let settings = &admission.live.data;
-        let index = self.conn.db;
+        let index = self.caller.db;
         let policy = admission.policy_for(request.flags);
-        let account = self.conn.account.as_deref();
+        let account = self.caller.account.as_deref();
         let allows = |access: IndirectAccess<'_>| {
             allows_indirect(node, account, index, request.argv, access)
         };
@@ -110,23 +110,23 @@ impl ExecutionContext<'_> {
             random: &mut self.worker.random.borrow_mut(),
             settings,
             effects: &mut *self.effects,
-            fieldsets: &mut self.conn.fieldsets,
+            fieldsets: &mut self.caller.fieldsets,
             first_key: request.key,
             acl_check: Some(&allows),
         };
         // `call.db` is configured in place, which saves two copies.
         let db = &mut call.db;
-        db.set_actor(self.conn.client.writer_id());
+        db.set_actor(self.caller.client.writer_id());
         if !request.writes() {
             db.allow_hidden_members();
         }
         if settings.notify.intersects(EventClass::IMPLICIT) || admission.reports_reads {
             db.enable_events();
         }
-        if let Some((buffer, capacity)) = self.conn.large_request.as_deref() {
+        if let Some((buffer, capacity)) = self.unit.large_request.as_deref() {
             db.share_request(buffer.clone(), *capacity);
         }
-        if self.conn.no_touch {
+        if self.caller.no_touch {
             db.set_access_tracking(false);
         }
 
@@ -142,10 +142,10 @@ impl ExecutionContext<'_> {
     #[inline]
     fn record_log_dependency(&mut self, request: &Request<'_>) {
         // Staged writes record the slot's log dependency when they are appended.
-        if self.conn.awaits_in_sync && !self.worker.staged_writes.slot_has_writes() {
+        if self.output.awaits_in_sync && !self.worker.staged_writes.slot_has_writes() {
             // The effects of a transaction or script are not in the log yet.
-            let slot = request.slot().filter(|_| self.conn.pending_effects.is_none());
-            self.conn.depend_on_log(slot.map(|slot| self.node.replication.slot_offset(slot)));
+            let slot = request.slot().filter(|_| !self.unit.is_atomic());
+            self.output.depend_on_log(slot.map(|slot| self.node.replication.slot_offset(slot)));
         }
     }
 
@@ -160,7 +160,10 @@ impl ExecutionContext<'_> {
         self.limit_reply(true);
         NodeCall {
             argv: ready.request().argv,
-            conn: &mut *self.conn,
+            caller: self.caller,
+            session: self.session,
+            unit: self.unit,
+            output: self.output,
             node: self.node,
             worker: self.worker,
             live: &self.admission.live,

@@ -44,7 +44,7 @@ impl ExecutionContext<'_> {
         if origin.runs(Check::StillAdmitted) && self.is_outdated() {
             return Err(Stop::Readmit);
         }
-        let was_asking = self.conn.asking;
+        let was_asking = self.session.asking;
         if origin.runs(Check::RoutingLocked) {
             self.check_routing(origin, request, locked)?;
         }
@@ -54,7 +54,7 @@ impl ExecutionContext<'_> {
         }
         if let Err(stop) = self.check_waits(origin, request, locked) {
             // Routing has used up `ASKING`, but will run again after the wait.
-            self.conn.asking |= was_asking && matches!(stop, Stop::Wait(_));
+            self.session.asking |= was_asking && matches!(stop, Stop::Wait(_));
             return Err(stop);
         }
         Ok(Ready { request })
@@ -85,7 +85,7 @@ impl ExecutionContext<'_> {
     /// Whether the node's state has changed since the admission, or the client was killed.
     #[inline]
     pub(crate) fn is_outdated(&self) -> bool {
-        self.admission.is_outdated(self.node) || self.conn.client.is_killed()
+        self.admission.is_outdated(self.node) || self.caller.client.is_killed()
     }
 
     #[inline(always)]
@@ -168,7 +168,7 @@ impl ExecutionContext<'_> {
             return Ok(());
         }
         let only_key = request.key.filter(|_| matches!(request.info.shape, KeyShape::One(_)));
-        let command = (request.id, self.conn.db, request.argv);
+        let command = (request.id, self.caller.db, request.argv);
         match snapshot_refs::find(self.node, locked, command, only_key) {
             Some(reference) => Err(Stop::Wait(Wait::Snapshot(reference))),
             None => Ok(()),

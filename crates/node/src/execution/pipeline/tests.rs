@@ -2,21 +2,21 @@
 
 use std::rc::Rc;
 use std::sync::Arc;
-use std::task::Waker;
 
-use slotward_commands::{CommandLookup, Effects, EventClass};
+use slotward_commands::CommandLookup;
 use slotward_keyspace::Locked;
 use slotward_modules::CallOptions;
-use slotward_node_base::platform::clock::Ticks;
 use slotward_node_base::services::clients::Client;
 use slotward_node_base::services::pause::{Paused, UNTIL_RELEASED};
-use slotward_resp::{OwnedArgs, Reply};
+use slotward_resp::OwnedArgs;
 use slotward_types::{Epoch, Millis, slot_of};
 
 use super::{Check, ModuleCaller, Origin, Request, ScriptCaller, Stop};
 use crate::execution::admission::Admission;
+use crate::execution::batch::Batch;
+use crate::execution::caller::Caller;
 use crate::execution::conn::Conn;
-use crate::execution::context::{ExecutionContext, Wait};
+use crate::execution::context::Wait;
 use crate::execution::transaction::Transaction;
 use crate::execution::worker::Worker;
 use crate::node::{Node, testing};
@@ -106,24 +106,18 @@ fn failed_check(
     let slots = [slot_of(b"key")];
     let request = Request { slots: &slots, ..Request::new(node, id, args.as_args()) };
     let account = node.acl.implicit_account();
-    let mut conn = Conn::new(Client::for_master(), account, Waker::noop().clone());
-    conn.last_command = id.0;
+    let mut conn = Conn::local(Caller::new(Client::for_master(), account));
+    conn.caller.last_command = id.0;
     let mut admission = Admission::new(node);
     match condition {
         Some(Condition::BusyScript) => admission.busy_error = Some("BUSY"),
-        Some(Condition::Killed) => conn.client.kill(),
+        Some(Condition::Killed) => conn.caller.client.kill(),
         Some(Condition::LateLease) => node.role.set_lease(Millis(u64::MAX)),
         _ => {}
     }
-    let mut context = ExecutionContext {
-        node,
-        worker,
-        conn: &mut conn,
-        admission: &admission,
-        reply: &mut Reply::default(),
-        effects: &mut Effects::new(EventClass::NONE),
-        last_tick: &mut Ticks::now(),
-    };
+    let mut scratch = worker.take_scratch();
+    let mut batch = Batch::new(worker, &mut conn, &mut scratch, admission);
+    let mut context = batch.context();
     let _barrier_guard = worker.participant.enter();
     let verdict = context.admit(origin, &request).and_then(|admitted| {
         let mut locked = Locked::from(node.keyspace.try_lock(slots[0]).unwrap());

@@ -57,7 +57,7 @@ impl DebugSandbox {
         reply: &mut Reply,
     ) -> Result<CommandResult, SlotLocked> {
         let data = &context.admission.live.data;
-        let db = context.conn.db;
+        let db = context.caller.db;
         let start = reply.len();
         let mut indexes = Vec::new();
         // Invalid key arguments: the handler reports the error.
@@ -74,7 +74,7 @@ impl DebugSandbox {
             let now = context.admission.now;
             let policy = ExpiryPolicy::Delete;
             let allows = |access: slotward_commands::IndirectAccess<'_>| {
-                allows_indirect(context.node, context.conn.account.as_deref(), db, argv, access)
+                allows_indirect(context.node, context.caller.account.as_deref(), db, argv, access)
             };
             let mut call = Call {
                 argv,
@@ -104,7 +104,7 @@ impl DebugSandbox {
     }
 
     fn copy_key(&mut self, context: &ExecutionContext<'_>, key: &[u8]) -> Result<(), SlotLocked> {
-        let db = context.conn.db;
+        let db = context.caller.db;
         if self.copied_keys.contains(&(db, key.into())) {
             return Ok(());
         }
@@ -132,7 +132,7 @@ impl DebugSandbox {
             }
         })?;
         for dumped in dumped_keys {
-            if self.copied_keys.insert((context.conn.db, dumped.key.clone())) {
+            if self.copied_keys.insert((context.caller.db, dumped.key.clone())) {
                 self.insert(context, &dumped);
             }
         }
@@ -147,7 +147,7 @@ impl DebugSandbox {
             .expect("a fresh dump can be restored");
         let key = self.keyspace.key(&dumped.key);
         let mut locked = Locked::from(self.keyspace.lock_blocking(key.slot));
-        let db = context.conn.db;
+        let db = context.caller.db;
         let now = context.admission.now;
         let policy = ExpiryPolicy::Ignore;
         let mut data = Db::new(&self.keyspace, &mut locked, db, now, policy, limits);
@@ -167,7 +167,7 @@ fn read_slot<R>(
     let now = context.admission.now;
     let policy = ExpiryPolicy::Hide;
     let limits = &context.admission.live.data.limits;
-    Ok(read_slot(&mut Db::new(keyspace, &mut locked, context.conn.db, now, policy, limits)))
+    Ok(read_slot(&mut Db::new(keyspace, &mut locked, context.caller.db, now, policy, limits)))
 }
 
 fn lock<'k>(keyspace: &'k Keyspace, slots: &mut Vec<Slot>) -> Locked<'k> {

@@ -7,7 +7,6 @@
 
 use std::rc::Rc;
 use std::sync::Arc;
-use std::task::Poll;
 use std::time::{Duration, Instant};
 
 use slotward_commands::{CmdError, CommandId};
@@ -24,6 +23,7 @@ use super::{ParkReason, ScriptInvocation, ScriptSource};
 use crate::execution::admission::Admission;
 use crate::execution::batch::Batch;
 use crate::execution::call::{CommandResult, NodeCall};
+use crate::execution::caller::Caller;
 use crate::execution::conn::{Conn, DetachedConnection};
 use crate::execution::context::{ExecutionContext, Flow, Wait};
 use crate::execution::pipeline::Request;
@@ -74,7 +74,7 @@ pub fn script_debug(call: &mut NodeCall<'_>) -> CommandResult {
     if !call.reply.is_empty() {
         return Err(CmdError::text("ERR SCRIPT DEBUG must be called outside a pipeline"));
     }
-    call.conn.debug = match call.argv[2].to_ascii_uppercase().as_slice() {
+    call.session.debug = match call.argv[2].to_ascii_uppercase().as_slice() {
         b"NO" => None,
         b"YES" => Some(Debug::Requested { is_sandboxed: true }),
         b"SYNC" => Some(Debug::Requested { is_sandboxed: false }),
@@ -92,7 +92,7 @@ impl ExecutionContext<'_> {
         invocation: ScriptInvocation,
         argv: Args<'_>,
     ) -> Option<Flow> {
-        let Some(Debug::Requested { is_sandboxed }) = self.conn.debug else { return None };
+        let Some(Debug::Requested { is_sandboxed }) = self.session.debug else { return None };
         match invocation.source {
             ScriptSource::Function => return None,
             ScriptSource::Digest => {
@@ -101,17 +101,17 @@ impl ExecutionContext<'_> {
             }
             ScriptSource::Text => {}
         }
-        let Conn { db, protocol, .. } = *self.conn;
-        let account = self.conn.account.clone();
+        let Caller { db, protocol, .. } = *self.caller;
+        let account = self.caller.account.clone();
         let request = DebugRequest { id, argv: argv.into(), is_sandboxed, db, protocol, account };
-        self.conn.takeover =
+        self.session.takeover =
             Some(Box::new(move |detached| Box::pin(run_session(detached, request))));
         Some(Flow::Next)
     }
 
     /// Takes an interpreter for a new script, if available, along with any debug sandbox.
     pub(super) fn take_interpreter(&mut self, in_transaction: bool) -> Option<Debuggee> {
-        match &mut self.conn.debug {
+        match &mut self.session.debug {
             Some(Debug::Active(session)) => session.debuggee.take(),
             _ => Some((self.worker.interpreters.take(self.worker, in_transaction)?, None)),
         }
@@ -119,7 +119,7 @@ impl ExecutionContext<'_> {
 
     /// Saves the remaining debugger output of a finished script.
     pub(super) fn save_final_log(&mut self, interpreter: &mut Interpreter) {
-        if let Some(Debug::Active(session)) = &mut self.conn.debug
+        if let Some(Debug::Active(session)) = &mut self.session.debug
             && interpreter.machine.is_debugged()
         {
             session.final_log = interpreter.machine.take_log();
@@ -129,13 +129,12 @@ impl ExecutionContext<'_> {
 
 async fn run_session(detached: Rc<DetachedConnection>, request: DebugRequest) {
     let worker = &detached.worker.clone();
-    let waker = std::future::poll_fn(|context| Poll::Ready(context.waker().clone())).await;
-    let mut conn = Conn::new(detached.client.clone(), request.account.clone(), waker);
+    let mut conn = Conn::local(Caller::new(detached.client.clone(), request.account.clone()));
     let mut scratch = worker.take_scratch();
-    conn.db = request.db;
-    conn.set_protocol(request.protocol, &mut scratch.reply);
+    conn.caller.db = request.db;
+    conn.caller.set_protocol(request.protocol, &mut scratch.reply);
     let mut batch = Batch::new(worker, &mut conn, &mut scratch, Admission::new(&worker.node));
-    batch.conn.debug = Some(Debug::Active(Box::new(DebugSession {
+    batch.conn.session.debug = Some(Debug::Active(Box::new(DebugSession {
         input: detached.unread.clone(),
         connection: detached.clone(),
         debuggee: None,
@@ -143,7 +142,7 @@ async fn run_session(detached: Rc<DetachedConnection>, request: DebugRequest) {
         final_log: Vec::new(),
     })));
     run(&mut batch, &request).await;
-    let mut log = match batch.conn.debug.take() {
+    let mut log = match batch.conn.session.debug.take() {
         Some(Debug::Active(session)) => session.final_log,
         _ => Vec::new(),
     };
@@ -182,7 +181,7 @@ async fn run(batch: &mut Batch<'_>, request: &DebugRequest) {
         }
         let barrier_guard = locks.0;
         let mut locks = Some(locks.1);
-        if let Some(Debug::Active(session)) = &mut batch.conn.debug {
+        if let Some(Debug::Active(session)) = &mut batch.conn.session.debug {
             let Ok(debuggee) = debugged(worker, request) else {
                 batch.scratch.reply.error("ERR not enough memory to debug a script");
                 return;
@@ -203,7 +202,7 @@ async fn run(batch: &mut Batch<'_>, request: &DebugRequest) {
             Flow::Wait(_) | Flow::Outdated => {}
         }
     }
-    let mut running = batch.conn.script.take().expect("the script is suspended");
+    let mut running = batch.unit.script.take().expect("the script is suspended");
     prompt(batch, &mut running).await;
     drop(run_to_completion(batch, running, argv).await);
 }
@@ -223,7 +222,7 @@ fn debugged(worker: &Worker, request: &DebugRequest) -> anyhow::Result<Debuggee>
 
 /// Sends a stopped script's output and waits for the next debugger command.
 pub(super) async fn prompt(batch: &mut Batch<'_>, running: &mut RunningScript) {
-    let Some(Debug::Active(mut session)) = batch.conn.debug.take() else {
+    let Some(Debug::Active(mut session)) = batch.conn.session.debug.take() else {
         unreachable!("only debugged scripts stop")
     };
     let log = running.interpreter.machine.take_log();
@@ -242,13 +241,13 @@ pub(super) async fn prompt(batch: &mut Batch<'_>, running: &mut RunningScript) {
     };
     running.interpreter.machine.set_debug_command(request);
     session.resumed_at = Instant::now();
-    batch.conn.debug = Some(Debug::Active(session));
+    batch.conn.session.debug = Some(Debug::Active(session));
 }
 
 /// Stops a debugged script that has run for `busy-reply-threshold` since it resumed.
 pub(super) fn interrupt_if_slow(batch: &mut Batch<'_>, running: &mut RunningScript, step: Step) {
     let threshold = Duration::from_millis(batch.admission.live.settings.busy_reply_threshold);
-    if let Some(Debug::Active(session)) = &batch.conn.debug
+    if let Some(Debug::Active(session)) = &batch.conn.session.debug
         && step == Step::Paused
         && !threshold.is_zero()
         && session.resumed_at.elapsed() >= threshold

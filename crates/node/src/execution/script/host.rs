@@ -399,7 +399,7 @@ impl ScriptHost<'_, '_> {
             return self.run_module(request.id, request.argv, reply);
         }
         let ScriptHost { context, session } = self;
-        let propagated_len = context.conn.pending_effects.as_ref().map_or(0, PendingEffects::len);
+        let propagated_len = context.unit.pending_effects.as_ref().map_or(0, PendingEffects::len);
         context.with_reply(reply).run_nested(ready, &mut session.locks.locked);
         if context.effects.needs_more_slots() {
             let mut needed_slots = context.effects.take_needed_slots();
@@ -413,7 +413,7 @@ impl ScriptHost<'_, '_> {
         }
         if session.skips_propagation
             && context.may_skip_propagation()
-            && let Some(propagated) = &mut context.conn.pending_effects
+            && let Some(propagated) = &mut context.unit.pending_effects
         {
             propagated.truncate(propagated_len);
         }
@@ -474,7 +474,7 @@ impl ScriptHost<'_, '_> {
         let mut db = Db::new(
             node.keyspace,
             locked,
-            context.conn.db,
+            context.caller.db,
             admission.now,
             ExpiryPolicy::Hide,
             limits,

@@ -1,12 +1,10 @@
 //! Replays scripts logged by old Redis versions, which replicated scripts instead of their effects.
 
 use std::rc::Rc;
-use std::task::Waker;
 
 use slotward_commands::CommandLookup;
 use slotward_keyspace::DbIndex;
 use slotward_node_base::platform::clock;
-use slotward_node_base::services::clients::Client;
 use slotward_resp::Args;
 
 use super::start::{acquire_locks, add_script, is_missing, run_queued};
@@ -14,9 +12,10 @@ use crate::execution::admission::Admission;
 use crate::execution::apply::ApplyError;
 use crate::execution::batch::Batch;
 use crate::execution::call::Exec;
+use crate::execution::caller::Caller;
 use crate::execution::conn::Conn;
-use crate::execution::pending_effects::PendingEffects;
 use crate::execution::pipeline::Request;
+use crate::execution::unit::Unit;
 use crate::execution::worker::Worker;
 use crate::node::Node;
 
@@ -59,14 +58,12 @@ pub(crate) async fn replay(
     let node = worker.node.clone();
     let CommandLookup::Command(id) = node.commands.find_logged(argv) else { return Ok(()) };
     let Exec::Script(invocation) = node.commands.info(id).exec else { return Ok(()) };
-    let account = Some(node.acl.superuser());
-    let mut conn = Conn::new(Client::for_master(), account, Waker::noop().clone());
-    conn.db = db;
-    conn.pending_effects = Some(PendingEffects::default());
+    let mut conn = Conn::local(Caller::for_replay(&node, db));
     // The script's source may be in a part of the log that this node does not have.
     let is_missing = is_missing(&node, invocation, argv);
     let mut scratch = worker.take_scratch();
     let mut batch = Batch::new(worker, &mut conn, &mut scratch, Admission::for_replay(&node));
+    batch.unit = Unit::atomic();
     let (barrier_guard, locks) = acquire_locks(worker, &[], true).await;
     let mut barrier_guard = Some(barrier_guard);
     let mut locks = Some(locks);

@@ -19,7 +19,7 @@ use super::registry::ScriptHandle;
 use super::thread::{OWN_THREAD_AFTER, ScriptThread};
 use crate::execution::batch::Batch;
 use crate::execution::call::CommandResult;
-use crate::execution::conn::ReplyMode;
+use crate::execution::caller::ReplyMode;
 use crate::execution::context::ExecutionContext;
 use crate::execution::locking::ExclusiveGuard;
 use crate::execution::pipeline::{Completion, Ready};
@@ -53,13 +53,12 @@ pub(super) struct SavedConnState {
 impl SavedConnState {
     /// Starts to collect the effects of a script or a module's command that has passed the checks.
     pub(super) fn begin(context: &mut ExecutionContext<'_>, _checked: Ready<'_>) -> SavedConnState {
-        let conn = &mut *context.conn;
         let saved = SavedConnState {
-            db: conn.db,
-            reply_mode: std::mem::replace(&mut conn.reply_mode, ReplyMode::On),
-            in_transaction: conn.pending_effects.is_some(),
+            db: context.caller.db,
+            reply_mode: std::mem::replace(&mut context.caller.reply_mode, ReplyMode::On),
+            in_transaction: context.unit.is_atomic(),
         };
-        conn.pending_effects.get_or_insert_default();
+        context.unit.pending_effects.get_or_insert_default();
         context.effects.set_scripted(true);
         saved
     }
@@ -118,16 +117,16 @@ impl ExecutionContext<'_> {
         {
             session.limit_error = Some(text.clone());
         }
-        self.conn.db = saved.db;
+        self.caller.db = saved.db;
         self.effects.set_scripted(false);
-        self.conn.script_micros = None;
+        self.unit.script_micros = None;
         // A killed script has written nothing, and must not run again.
-        if let Some(speculation) = self.conn.speculation.as_mut().filter(|_| session.is_killed()) {
+        if let Some(speculation) = self.unit.speculation.as_mut().filter(|_| session.is_killed()) {
             speculation.is_abandoned = false;
             speculation.is_script_killed = true;
         }
         self.record_run(&session, argv);
-        self.conn.reply_mode = saved.reply_mode;
+        self.caller.reply_mode = saved.reply_mode;
         if !self.is_abandoned() {
             *self.last_tick = started_at;
             let outcome = self.settle_outcome(id, reply_start, outcome, &mut session);

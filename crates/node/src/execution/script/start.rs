@@ -66,7 +66,7 @@ impl ExecutionContext<'_> {
         let Request { id, argv, .. } = *command;
         let Exec::Script(invocation) = command.info.exec else { unreachable!("not a script") };
         let worker = self.worker;
-        let in_transaction = self.conn.pending_effects.is_some();
+        let in_transaction = self.unit.is_atomic();
         if !in_transaction && let Some(flow) = self.start_debugging(id, invocation, argv) {
             return flow;
         }
@@ -106,7 +106,7 @@ impl ExecutionContext<'_> {
             }
         }
         session.in_transaction = in_transaction;
-        session.has_speculated = self.conn.speculation.is_some();
+        session.has_speculated = self.unit.speculation.is_some();
         session.has_run_write = in_transaction;
         session.sandbox = sandbox;
         session.flags = callee.flags;
@@ -132,7 +132,7 @@ impl ExecutionContext<'_> {
     /// Only a node that would run a function may report it as missing, which clients do not retry.
     /// Any other may have yet to get it from its files, its master or its sentinels.
     fn check_missing_script(&mut self, command: &Request<'_>) -> Result<(), Stop> {
-        let in_transaction = self.conn.pending_effects.is_some();
+        let in_transaction = self.unit.is_atomic();
         if self.admission.is_loading() && !in_transaction {
             return Err(Stop::reject(Check::Role, LOADING));
         }
@@ -148,7 +148,7 @@ impl ExecutionContext<'_> {
         }
         self.admit(Origin::ScriptStart { was_parked: false }, &request)?;
         let routed = self.route_queued(request.id, request.argv, request.flags, request.slots);
-        self.conn.asking = false;
+        self.session.asking = false;
         routed.map_err(|error| Stop::reject(Check::RoutingUnlocked, error))
     }
 
@@ -166,7 +166,7 @@ impl ExecutionContext<'_> {
         if let Some(text) = self.declared_flags_error(invocation, callee) {
             return Err(self.reject(id, text));
         }
-        let origin = match self.conn.pending_effects {
+        let origin = match self.unit.pending_effects {
             Some(_) => Origin::QueuedScript,
             None => Origin::ScriptStart { was_parked: locks.is_some() },
         };
@@ -214,7 +214,7 @@ impl ExecutionContext<'_> {
         locks: &mut Option<ScriptLocks>,
     ) -> Flow {
         if step != Step::Done {
-            self.conn.script = Some(Box::new(running.register(self, argv)));
+            self.unit.script = Some(Box::new(running.register(self, argv)));
             return Flow::Wait(Wait::Script(ParkReason::Suspended));
         }
         let in_transaction = running.saved.in_transaction;
@@ -233,7 +233,7 @@ impl ExecutionContext<'_> {
 
     /// Whether a script may need slots that it could not wait for.
     fn must_speculate(&self, callee: &Callee, locks: &ScriptLocks) -> bool {
-        !self.keeps_to_its_keys(callee) && locks.exclusive.is_none() && self.conn.debug.is_none()
+        !self.keeps_to_its_keys(callee) && locks.exclusive.is_none() && self.session.debug.is_none()
     }
 
     /// Sends the script to `MONITOR` clients, ahead of the commands it runs.
@@ -529,7 +529,7 @@ pub(crate) async fn run_queued(
         );
         // The script now stays inside the barrier with its own flag.
         *barrier_guard = None;
-        let running = batch.conn.script.take().expect("the script is suspended");
+        let running = batch.unit.script.take().expect("the script is suspended");
         *locks = Some(run_to_completion(batch, running, request.argv).await);
     }
 }
@@ -548,7 +548,7 @@ pub(crate) async fn run_parked(
             ParkReason::Interpreter => worker.interpreters.wait().await,
             ParkReason::Barrier => wait_for_barrier(worker, argv).await,
             ParkReason::Suspended => {
-                let running = batch.conn.script.take().expect("the script is suspended");
+                let running = batch.unit.script.take().expect("the script is suspended");
                 let mut locks = run_to_completion(batch, running, argv).await;
                 if batch.context().is_abandoned() {
                     batch.context().roll_back(&mut locks.locked);

@@ -67,7 +67,7 @@ impl ScriptHost<'_, '_> {
             self.claim(locations, is_write)?;
             if is_write && !is_in_module {
                 self.make_room()?;
-                let db = self.context.conn.db;
+                let db = self.context.caller.db;
                 let keys = self.context.keys_of(id, argv).into_iter().map(|key| (db, key.to_vec()));
                 self.session.values.get_or_insert_default().loaded_keys.extend(keys);
             }

@@ -28,7 +28,7 @@ impl ExecutionContext<'_> {
 
     fn check_offloading(&mut self, request: &Request<'_>) -> Result<(), Stop> {
         let mut has_memory = false;
-        if let Some(loads) = &mut self.conn.loads {
+        if let Some(loads) = &mut self.unit.loads {
             has_memory = std::mem::take(&mut loads.has_memory);
             // The command has found its values missing after it had waited for its slots.
             if !loads.wanted.is_empty() {
@@ -52,7 +52,7 @@ impl ExecutionContext<'_> {
     /// Whether `test` holds for the command, or for any queued one if it is `EXEC`.
     #[inline]
     fn any_command(&self, info: &CommandInfo, test: impl Fn(&CommandInfo) -> bool) -> bool {
-        match &self.conn.transaction {
+        match &self.session.transaction {
             Some(transaction) if info.flags.contains(Flags::RUNS_QUEUE) => {
                 transaction.commands().any(|(id, _)| test(self.node.commands.info(id)))
             }
@@ -67,7 +67,7 @@ impl ExecutionContext<'_> {
         argv: Args<'_>,
         locked: &mut Locked<'static>,
     ) -> Vec<Location> {
-        let mut lookup = Lookup::new(self.node, &self.admission.live, locked, self.conn.db);
+        let mut lookup = Lookup::new(self.node, &self.admission.live, locked, self.caller.db);
         lookup.add_command(id, argv);
         lookup.finish()
     }
@@ -95,7 +95,7 @@ impl ExecutionContext<'_> {
             (Origin::Resumed, Exec::Node(_)) => Ok(()),
             (_, Exec::Node(_)) if !request.writes() => Ok(()),
             // The debugger starts its script outside the loop that serves waits.
-            _ if self.conn.debug.is_some() => Ok(()),
+            _ if self.session.debug.is_some() => Ok(()),
             _ => {
                 let locations = self.locate_values(request.id, request.argv, locked);
                 self.require(request.info, locations)
@@ -106,7 +106,7 @@ impl ExecutionContext<'_> {
     /// Whether the command derives further keys, and has waited for their values.
     fn has_derived_values(&self, request: &Request<'_>) -> bool {
         let value_use = self.node.commands.registry().command(request.id).value_use;
-        self.conn.loads.is_some() && matches!(value_use, ValueUse::Derived(_))
+        self.unit.loads.is_some() && matches!(value_use, ValueUse::Derived(_))
     }
 
     /// If the transaction must wait, its `EXEC` is admitted again, which parks or rejects it.
@@ -116,14 +116,14 @@ impl ExecutionContext<'_> {
         locked: &mut Locked<'static>,
     ) -> Result<(), Stop> {
         // After an abandoned attempt, the transaction has ended and cannot be admitted again.
-        if !self.conn.client.has_flag(mark::MULTI) {
+        if !self.caller.client.has_flag(mark::MULTI) {
             return Ok(());
         }
-        let mut lookup = Lookup::new(self.node, &self.admission.live, locked, self.conn.db);
+        let mut lookup = Lookup::new(self.node, &self.admission.live, locked, self.caller.db);
         transaction.commands().for_each(|(id, argv)| lookup.add_command(id, argv));
         let needs_memory = lookup.needs_memory;
         let locations = lookup.finish();
-        if locations.is_empty() && self.conn.loads.is_none() {
+        if locations.is_empty() && self.unit.loads.is_none() {
             return Ok(());
         }
         self.claim(locations, needs_memory)
@@ -134,7 +134,7 @@ impl ExecutionContext<'_> {
         request: &Request<'_>,
         locked: &mut Locked<'static>,
     ) -> Result<(), Stop> {
-        let mut lookup = Lookup::new(self.node, &self.admission.live, locked, self.conn.db);
+        let mut lookup = Lookup::new(self.node, &self.admission.live, locked, self.caller.db);
         let command = self.node.commands.registry().command(request.id);
         match (&request.key, request.info.shape) {
             (Some(key), KeyShape::One(_)) if !matches!(command.value_use, ValueUse::Derived(_)) => {
@@ -153,7 +153,7 @@ impl ExecutionContext<'_> {
         if !locations.is_empty() {
             return self.require_offloaded(info, locations);
         }
-        if let Some(loads) = &mut self.conn.loads {
+        if let Some(loads) = &mut self.unit.loads {
             loads.rounds = 0;
         }
         Ok(())
@@ -169,7 +169,7 @@ impl ExecutionContext<'_> {
         limit
             .check(total_loaded_bytes(&locations))
             .map_err(|error| Stop::reject(Check::ValuesInMemory, error))?;
-        let needs_memory = match &self.conn.loads {
+        let needs_memory = match &self.unit.loads {
             Some(loads) if info.flags.contains(Flags::RUNS_QUEUE) => loads.needs_memory,
             _ => may_load(info),
         };
@@ -181,7 +181,7 @@ impl ExecutionContext<'_> {
     }
 
     fn claim(&mut self, locations: Vec<Location>, needs_memory: bool) -> Result<(), Stop> {
-        let loads = self.conn.loads.get_or_insert_default();
+        let loads = self.unit.loads.get_or_insert_default();
         loads.needs_memory = needs_memory;
         if loads.claim(locations) { Ok(()) } else { Err(Stop::Wait(Wait::Load)) }
     }

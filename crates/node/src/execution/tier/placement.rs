@@ -62,7 +62,8 @@ impl ExecutionContext<'_> {
     ) -> Vec<PinnedKey> {
         let Some(tier) = self.node.tier() else { return Vec::new() };
         let admission = self.admission;
-        let mut db = lookup::view(self.node, &admission.live, locked, self.conn.db, admission.now);
+        let mut db =
+            lookup::view(self.node, &admission.live, locked, self.caller.db, admission.now);
         let pin = |name| {
             // The command has just run, so its values are prefetched.
             db.load(&db.key(name));
@@ -79,7 +80,7 @@ impl ExecutionContext<'_> {
         if let Some(tier) = self.node.tier()
             && !self.effects.needs_more_slots()
         {
-            let command = (request.id, self.conn.db, request.argv);
+            let command = (request.id, self.caller.db, request.argv);
             let (live, now) = (&self.admission.live, self.admission.now);
             record_uses(self.node, live, command, request.key.as_ref(), now, locked);
             self.offload_after(tier, request, locked);
@@ -102,14 +103,14 @@ impl ExecutionContext<'_> {
             return;
         };
         // A module may hold a pointer into a string until its own command ends.
-        if self.conn.pending_effects.is_some() && !slotward_modules::loaded().is_empty() {
+        if self.unit.is_atomic() && !slotward_modules::loaded().is_empty() {
             return;
         }
         let heat = tier.heat.get().filter(|_| !settings.tier_offload_all);
         for name in self.keys_of(request.id, request.argv) {
             if heat.is_none_or(|heat| heat.of(node.keyspace.key(name).hash) <= HEAT_MAX / 2) {
                 // The offloading thread tries again.
-                let _result = self.offload_key(self.conn.db, name, bytes_max, locked);
+                let _result = self.offload_key(self.caller.db, name, bytes_max, locked);
             }
         }
     }

@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use slotward_commands::{CmdError, CommandLookup};
 use slotward_keyspace::{DbIndex, Locked, loaded_bytes};
-use slotward_node_base::platform::stream::Stream;
 use slotward_node_base::services::tier::{
     CHECK_INTERVAL, DISK_HUNG, LoadClass, LoadKind, Permit, Tier, TierStatus, total_loaded_bytes,
 };
@@ -96,24 +95,24 @@ pub(super) fn must_wait_for_memory(node: &Node, maxmemory: u64) -> bool {
 
 impl Batch<'_> {
     /// Serves `Wait::FreeMemory`.
-    pub(crate) async fn wait_for_memory(&mut self, stream: &Stream) -> Result<(), CloseReason> {
-        self.flush(stream).await?;
+    pub(crate) async fn wait_for_memory(&mut self) -> Result<(), CloseReason> {
+        self.flush().await?;
         until_memory_is_free(self).await;
-        self.conn.loads.get_or_insert_default().has_memory = true;
+        self.unit.loads.get_or_insert_default().has_memory = true;
         self.refresh_admission()
     }
 
     /// Serves `Wait::Load` for the command at `index`. Returns whether it has been rejected.
     pub(crate) async fn wait_for_values(
         &mut self,
-        stream: &Stream,
         buffer: &[u8],
         index: usize,
     ) -> Result<bool, CloseReason> {
         let node = &self.worker.node;
         let tier = node.tier().expect("only a tier makes commands wait");
-        let mut loads = self.conn.loads.take().expect("the command has asked for values");
-        let has_replies = !self.scratch.reply.is_empty() || self.conn.pending_replies.is_some();
+        let mut loads = self.unit.loads.take().expect("the command has asked for values");
+        let has_replies =
+            !self.scratch.reply.is_empty() || self.conn.output.pending_replies.is_some();
         if loads.rounds == 0 {
             tier.load_waits.fetch_add(1, Ordering::Relaxed);
         }
@@ -122,7 +121,7 @@ impl Batch<'_> {
             loads.held = Held::default();
         }
         if has_replies {
-            loads.held.during(self.flush(stream)).await?;
+            loads.held.during(self.flush()).await?;
         }
         add_pipelined(self, buffer, index, &mut loads);
         let is_loaded = {
@@ -132,7 +131,7 @@ impl Batch<'_> {
                     break true;
                 }
                 if tier.is_read_hung.load(Ordering::Relaxed)
-                    || self.conn.client.is_killed()
+                    || self.conn.caller.client.is_killed()
                     || self.admission.is_outdated(node)
                 {
                     break false;
@@ -141,7 +140,7 @@ impl Batch<'_> {
         };
         self.refresh_admission()?;
         if is_loaded {
-            self.conn.loads = Some(loads);
+            self.unit.loads = Some(loads);
         } else if tier.is_read_hung.load(Ordering::Relaxed)
             && let CommandLookup::Command(id) = self.scratch.group[index].lookup()
         {
@@ -157,7 +156,9 @@ async fn until_memory_is_free(batch: &Batch<'_>) {
     let node = &batch.worker.node;
     let tier = node.tier().expect("only a tier makes commands wait");
     tier.memory_waits.fetch_add(1, Ordering::Relaxed);
-    while must_wait_for_memory(node, node.live.load().maxmemory) && !batch.conn.client.is_killed() {
+    while must_wait_for_memory(node, node.live.load().maxmemory)
+        && !batch.conn.caller.client.is_killed()
+    {
         tier.wakeup.notify();
         tokio::time::sleep(RETRY_DELAY).await;
     }
@@ -194,7 +195,7 @@ fn add_pipelined(batch: &Batch<'_>, buffer: &[u8], index: usize, loads: &mut Loa
     let node = &batch.worker.node;
     let _barrier_guard = batch.worker.participant.enter();
     let mut no_slots = Locked::new();
-    let mut lookup = Lookup::new(node, &batch.admission.live, &mut no_slots, batch.conn.db);
+    let mut lookup = Lookup::new(node, &batch.admission.live, &mut no_slots, batch.conn.caller.db);
     for prepared in later {
         let argv = prepared.argv(buffer, &batch.scratch.spans);
         if let CommandLookup::Command(id) = prepared.lookup()
@@ -220,7 +221,7 @@ impl NodeCall<'_> {
         for key in keys {
             locations.extend(Box::pin(lookup::locate(self.worker, db, key)).await);
         }
-        let loads = self.conn.loads.get_or_insert_default();
+        let loads = self.unit.loads.get_or_insert_default();
         match lookup::hold(&locations) {
             Some(reads) => loads.held.reads.extend(reads),
             None => {
@@ -236,7 +237,7 @@ impl NodeCall<'_> {
     /// If the disk hangs.
     pub async fn try_prefetch_keys(&mut self, keys: impl Iterator<Item = &[u8]>) -> CommandResult {
         let Some(tier) = self.node.tier().filter(|_| self.locked.is_none()) else { return Ok(()) };
-        let prefetch = self.prefetch_keys(self.conn.db, keys);
+        let prefetch = self.prefetch_keys(self.caller.db, keys);
         tier.unless_hung(prefetch, || true).await.ok_or(CmdError::text(DISK_HUNG))
     }
 

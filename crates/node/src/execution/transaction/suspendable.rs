@@ -120,7 +120,7 @@ async fn run<'w>(
             let mut passed = Some(locks);
             script::run_queued(batch, &request, &mut passed, &mut barrier_guard).await;
             locks = passed.expect("a script returns its locks");
-            if let Some(speculation) = &mut batch.conn.speculation
+            if let Some(speculation) = &mut batch.unit.speculation
                 && std::mem::take(&mut speculation.is_script_killed)
             {
                 killed.insert(index, batch.scratch.reply.as_bytes()[start..].to_vec());

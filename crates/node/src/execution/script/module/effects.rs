@@ -57,7 +57,7 @@ impl Journal {
         id: CommandId,
         command: &'static ModuleCommand,
     ) -> Journal {
-        let start = context.conn.pending_effects.as_ref().map_or(0, PendingEffects::len);
+        let start = context.unit.pending_effects.as_ref().map_or(0, PendingEffects::len);
         Journal {
             id,
             command,
@@ -99,7 +99,7 @@ impl Journal {
 
 impl ModuleHost<'_, '_> {
     pub(super) fn effects(&mut self) -> &mut PendingEffects {
-        self.script.context.conn.pending_effects.as_mut().expect("a module's effects are buffered")
+        self.script.context.unit.pending_effects.as_mut().expect("a module's effects are buffered")
     }
 
     fn is_logged(&self) -> bool {
@@ -146,7 +146,7 @@ impl ModuleHost<'_, '_> {
     pub(super) fn record_call(&mut self, id: CommandId, argv: Args<'_>, replicates: bool) {
         let context = &self.script.context;
         let effects = context
-            .conn
+            .unit
             .pending_effects
             .as_ref()
             .map_or(&[][..], |all| all.since(self.journal.call_start));
@@ -185,7 +185,7 @@ impl ModuleHost<'_, '_> {
             changed = self.journal.keys_with(ValueChange::Read);
         }
         self.script.context.worker.stats.changes.add(changed.len() as u64);
-        self.script.context.conn.has_written |= has_request || !changed.is_empty();
+        self.script.context.output.has_written |= has_request || !changed.is_empty();
         if !self.is_logged() {
             return;
         }
@@ -220,7 +220,7 @@ impl ModuleHost<'_, '_> {
         if unsaved > 0 && outcome.reply.is_ok() {
             // The value cannot be saved, so only running the command again can reproduce its value.
             if !has_request && !self.journal.command.is_timer {
-                self.journal.requested.push((self.script.context.conn.db, self.argv.into()));
+                self.journal.requested.push((self.script.context.caller.db, self.argv.into()));
             }
             self.log_request();
         }
@@ -266,7 +266,7 @@ impl ModuleHost<'_, '_> {
         let requested = std::mem::take(&mut self.journal.requested);
         self.effects().extend(requested.into_iter());
         // A relative TTL would start again on a replica, and with every load of the AOF.
-        let db = self.script.context.conn.db;
+        let db = self.script.context.caller.db;
         for key in std::mem::take(&mut self.journal.written_keys) {
             if let Some(at) =
                 self.with_key(&key, |db, key| db.holds(key.slot).then(|| db.expires_at(key))??)
@@ -307,7 +307,7 @@ impl ModuleHost<'_, '_> {
             db.mark_unchanged();
             Some(command)
         });
-        let db = self.script.context.conn.db;
+        let db = self.script.context.caller.db;
         command
             .is_none_or(|command| command.map(|command| self.effects().push((db, command))).is_ok())
     }

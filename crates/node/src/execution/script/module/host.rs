@@ -87,12 +87,12 @@ impl ModuleHost<'_, '_> {
         let mut db = Db::new(
             keyspace,
             &mut session.locks.locked,
-            context.conn.db,
+            context.caller.db,
             admission.now,
             policy,
             limits,
         );
-        db.set_actor(context.conn.client.writer_id());
+        db.set_actor(context.caller.client.writer_id());
         db.set_access_tracking(false);
         work(&mut db, &keyspace.key(name))
     }
@@ -100,7 +100,8 @@ impl ModuleHost<'_, '_> {
     /// Checks a key against the user's key patterns. The declared keys have passed already.
     fn check_access(&self, key: &[u8], writes: bool) -> Result<(), Refusal> {
         let context = &self.script.context;
-        let Some(account) = context.conn.account.as_ref().filter(|_| !context.conn.is_unlimited())
+        let Some(account) =
+            context.caller.account.as_ref().filter(|_| !context.caller.is_unlimited())
         else {
             return Ok(());
         };
@@ -108,7 +109,7 @@ impl ModuleHost<'_, '_> {
         let exceeds_flags = writes && self.journal.command.row.flags.contains(Flags::READ);
         let access = if writes { IndirectAccess::Write(key) } else { IndirectAccess::Read(key) };
         if (!exceeds_flags && is_declared())
-            || allows_indirect(context.node, Some(account), context.conn.db, self.argv, access)
+            || allows_indirect(context.node, Some(account), context.caller.db, self.argv, access)
         {
             return Ok(());
         }
@@ -358,30 +359,30 @@ impl Host for ModuleHost<'_, '_> {
         let is_valid = matches!(commands.find_logged(argv.as_args()), CommandLookup::Command(id)
             if commands.info(id).arity.accepts(argv.as_args().len()));
         if is_valid {
-            self.journal.requested.push((context.conn.db, argv));
+            self.journal.requested.push((context.caller.db, argv));
         }
         is_valid
     }
 
     fn replicate_verbatim(&mut self) {
         self.journal.is_verbatim = true;
-        self.journal.requested.push((self.script.context.conn.db, self.argv.into()));
+        self.journal.requested.push((self.script.context.caller.db, self.argv.into()));
     }
 
     fn notify(&mut self, class: EventClass, event: &str, key: &[u8]) {
         let context = &self.script.context;
         let notifier = context.node.pubsub.notifier(context.admission.live.data.notify);
-        notifier.notify((class, event), context.conn.db, key);
+        notifier.notify((class, event), context.caller.db, key);
     }
 
     fn situation(&self) -> Situation {
         let context = &self.script.context;
         let admission = context.admission;
-        let last_command =
-            (context.conn.last_command != u16::MAX).then_some(CommandId(context.conn.last_command));
+        let last_command = (context.caller.last_command != u16::MAX)
+            .then_some(CommandId(context.caller.last_command));
         Situation {
-            db: context.conn.db.0,
-            client_id: context.conn.client.id,
+            db: context.caller.db.0,
+            client_id: context.caller.client.id,
             now_ms: admission.now.0,
             in_script: context.effects.is_scripted(),
             in_transaction: last_command

@@ -124,7 +124,7 @@ pub(crate) async fn run_locked(
         }
         _ => context.reply.raw(reply.as_bytes()),
     }
-    context.conn.reply_mode = saved.reply_mode;
+    context.caller.reply_mode = saved.reply_mode;
     if !saved.in_transaction {
         context.suppress_reply(start);
         context.commit(None, &mut session.locks.locked);
@@ -219,9 +219,9 @@ impl ScriptHost<'_, '_> {
             self.lock_exclusively()?;
         }
         let context = &mut *self.context;
-        context.conn.pin_role_in_slot(context.admission.role);
-        if context.conn.awaits_in_sync {
-            context.conn.depend_on_log(None);
+        context.output.pin_role_in_slot(context.admission.role);
+        if context.output.awaits_in_sync {
+            context.output.depend_on_log(None);
         }
         Ok(ModuleCall {
             id,

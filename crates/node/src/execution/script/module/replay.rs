@@ -1,35 +1,36 @@
 //! Runs a module's commands from a replication stream or an AOF.
 
 use std::rc::Rc;
-use std::task::Waker;
 
 use slotward_commands::{CmdError, CommandId, Effects};
 use slotward_keyspace::{DbIndex, Locked};
 use slotward_node_base::platform::clock::Ticks;
-use slotward_node_base::services::clients::Client;
 use slotward_resp::{Args, Reply};
 use slotward_types::Slot;
 
 use crate::execution::admission::Admission;
 use crate::execution::call::CommandResult;
+use crate::execution::caller::Caller;
 use crate::execution::conn::Conn;
 use crate::execution::context::ExecutionContext;
 use crate::execution::pending_effects::PendingEffects;
 use crate::execution::script::host::{CallError, ScriptHost, ScriptLocks, ScriptWait, Session};
+use crate::execution::unit::Unit;
 use crate::execution::worker::Worker;
 
 /// The state that an applier keeps for modules.
 pub(crate) struct ModuleReplay {
     conn: Conn,
+    unit: Unit,
     admission: Admission,
     session: Session,
 }
 
 impl ModuleReplay {
     pub(crate) fn new(worker: &Worker) -> ModuleReplay {
-        let account = Some(worker.node.acl.superuser());
         ModuleReplay {
-            conn: Conn::new(Client::for_master(), account, Waker::noop().clone()),
+            conn: Conn::local(Caller::for_replay(&worker.node, DbIndex(0))),
+            unit: Unit::default(),
             admission: Admission::for_replay(&worker.node),
             session: Session::new(ScriptLocks::none(), Ticks::now()),
         }
@@ -46,19 +47,14 @@ impl ModuleReplay {
         locked: &mut Locked<'static>,
         effects: &mut Effects,
     ) -> CommandResult {
-        self.conn.db = db;
+        self.conn.caller.db = db;
         // The log already has the command, so its effects are collected and dropped.
-        self.conn.pending_effects.get_or_insert_with(PendingEffects::default);
+        self.unit.pending_effects.get_or_insert_with(PendingEffects::default);
         effects.set_event_mask(self.admission.live.data.notify);
-        let mut context = ExecutionContext {
-            node: &worker.node,
-            worker,
-            conn: &mut self.conn,
-            admission: &self.admission,
-            reply: &mut Reply::default(),
-            effects,
-            last_tick: &mut Ticks::now(),
-        };
+        let (nested_reply, now) = (&mut Reply::default(), &mut Ticks::now());
+        let (conn, unit) = (&mut self.conn, &mut self.unit);
+        let mut context =
+            ExecutionContext::new(worker, conn, unit, &self.admission, nested_reply, effects, now);
         let session = &mut self.session;
         session.caller_is_exclusive =
             super::may_wait_for_slots(&worker.node, !context.keys_of(id, argv).is_empty());
@@ -71,7 +67,7 @@ impl ModuleReplay {
         match session.waiting_for.take() {
             Some(ScriptWait::Slot(slot)) => effects.need_slot(slot),
             Some(_) => Slot::all().for_each(|slot| effects.need_slot(slot)),
-            None => self.conn.pending_effects = None,
+            None => self.unit.pending_effects = None,
         }
         if let Err(CallError::Refused(text)) = outcome {
             return Err(CmdError::Other(text));

@@ -2,7 +2,6 @@
 
 use std::rc::Rc;
 use std::sync::Arc;
-use std::task::Waker;
 
 use slotward_keyspace::DbIndex;
 use slotward_modules::{Invocation, Timer};
@@ -14,9 +13,11 @@ use super::effects::Journal;
 use super::{ModuleCall, run_to_end, wait_until_free};
 use crate::execution::admission::Admission;
 use crate::execution::batch::Batch;
+use crate::execution::caller::Caller;
 use crate::execution::conn::Conn;
 use crate::execution::script::host::{CallError, Session};
 use crate::execution::script::start::acquire_locks;
+use crate::execution::unit::Unit;
 use crate::execution::worker::Worker;
 
 /// The task that runs all timers, one at a time.
@@ -56,11 +57,11 @@ async fn fire(worker: &Rc<Worker>, timer: Timer) -> Result<(), CallError> {
     if node.pause.blocks(true) || !timer.module.is_loaded() {
         return Ok(());
     }
-    let mut conn = Conn::new(Client::unlisted(), Some(node.acl.superuser()), Waker::noop().clone());
-    conn.db = DbIndex(timer.db);
-    conn.pending_effects = Some(Default::default());
+    let caller = Caller::new(Client::unlisted(), Some(node.acl.superuser()));
+    let mut conn = Conn::local(Caller { db: DbIndex(timer.db), ..caller });
     let mut scratch = worker.take_scratch();
     let mut batch = Batch::new(worker, &mut conn, &mut scratch, Admission::new(node));
+    batch.unit = Unit::atomic();
     batch.scratch.effects.set_event_mask(batch.admission.live.data.notify);
 
     // The checks of its accesses need a row without keys. Each write is admitted by itself.
