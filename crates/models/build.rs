@@ -46,7 +46,7 @@ const LOCK_EDITS: &[Edit] = &[
     },
 ];
 
-const BARRIER_PATH: &str = "../node-base/src/platform/barrier.rs";
+const BARRIER_PATH: &str = "../runtime/src/barrier.rs";
 const BARRIER_EDITS: &[Edit] = &[
     Edit::Replace { code: "for _ in 0..64", with: "for _ in 0..1" },
     Edit::Replace { code: "if spins < 64", with: "if spins < 1" },

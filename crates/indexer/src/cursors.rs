@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use slotward_commands::CmdError;
-use slotward_node_base::platform::working_memory::WorkingMemory;
 use slotward_proxy::CURSOR_COUNTER_BITS;
+use slotward_runtime::working_memory::WorkingMemory;
 use slotward_search::CursorOptions;
 
 use super::SearchIndex;

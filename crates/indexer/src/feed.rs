@@ -11,9 +11,9 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use slotward_keyspace::{Db, DbIndex, ExpiryPolicy, Locked};
-use slotward_node_base::platform::barrier::Participant;
-use slotward_node_base::platform::threads::{Yielder, allow_preemption};
-use slotward_node_base::platform::{clock, memory};
+use slotward_runtime::barrier::Participant;
+use slotward_runtime::threads::{Yielder, allow_preemption};
+use slotward_runtime::{clock, memory};
 use slotward_search::Threads;
 use slotward_types::{Slot, UnixMillis};
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use slotward_node_base::platform::working_memory::WorkingMemory;
+use slotward_runtime::working_memory::WorkingMemory;
 use slotward_search::{GraphExport, SavedGraphs};
 
 use super::Search;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
-use slotward_node_base::services::pressure::Pressure;
+use slotward_runtime::pressure::Pressure;
 
 /// Backpressure weight of a key in addition to its length. Limits the backlog to about 16,000 keys,
 /// since the next query waits for all of them.

@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering};
 use std::time::Instant;
 
 use parking_lot::{Mutex, RwLock};
-use slotward_node_base::platform::clock;
-use slotward_node_base::platform::working_memory::WorkingMemory;
+use slotward_runtime::clock;
+use slotward_runtime::working_memory::WorkingMemory;
 use slotward_search::{Definition, Dialect, DocId, Index, Locator, SearchError, Synonyms, Threads};
 use slotward_types::Slot;
 

@@ -36,21 +36,22 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::{Mutex, RwLock};
 use slotward_keyspace::{BulkChange, DbIndex, DbSet, EncodingLimits, Keyspace, Observer};
+use slotward_runtime::lazy_free::LazyFree;
+use slotward_runtime::pressure::Pressure;
+use slotward_runtime::threads::Wakeup;
 use slotward_search::{Definition, Dictionaries};
 use slotward_types::Slot;
 
 use catalog::Catalog;
 use cursors::Cursors;
-pub use feed::start;
-pub use graphs::LoadedGraphs;
 use inbox::Inbox;
-pub use index::SearchIndex;
 use query_threads::QueryThreads;
 use renames::Renames;
 use scan::Scan;
-use slotward_node_base::platform::lazy_free::LazyFree;
-use slotward_node_base::platform::threads::Wakeup;
-use slotward_node_base::services::pressure::Pressure;
+
+pub use feed::start;
+pub use graphs::LoadedGraphs;
+pub use index::SearchIndex;
 
 /// The indexes of a node.
 pub struct Search {

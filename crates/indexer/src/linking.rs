@@ -6,7 +6,7 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 
-use slotward_node_base::platform::threads::Yielder;
+use slotward_runtime::threads::Yielder;
 
 use super::helpers::thread_count;
 use super::index::SearchIndex;

@@ -1,7 +1,7 @@
 //! Loads row values that are stored only in the documents, not in the index.
 
 use slotward_keyspace::{Db, DbIndex, Keyspace, Locked};
-use slotward_node_base::platform::barrier::BarrierGuard;
+use slotward_runtime::barrier::BarrierGuard;
 use slotward_search::{Batch, Column, Definition, Dialect};
 use slotward_types::{Slot, slot_of};
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
-use slotward_node_base::platform::memory;
+use slotward_runtime::memory;
 use slotward_types::Defrag;
 
 use super::Search;

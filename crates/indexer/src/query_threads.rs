@@ -9,8 +9,8 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex, MutexGuard};
-use slotward_node_base::platform::barrier::{Barrier, Participant};
-use slotward_node_base::platform::threads::{Yielder, prefer_low_latency};
+use slotward_runtime::barrier::{Barrier, Participant};
+use slotward_runtime::threads::{Yielder, prefer_low_latency};
 use tokio::sync::oneshot;
 
 /// A query's time slice.

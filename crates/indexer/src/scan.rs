@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use slotward_keyspace::{Db, DbIndex, ExpiryPolicy, KeyRef, Kind, Locked};
-use slotward_node_base::platform::clock;
+use slotward_runtime::clock;
 use slotward_search::Threads;
 use slotward_types::Slot;
 

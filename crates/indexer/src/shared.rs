@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 
-use slotward_node_base::platform::clock;
+use slotward_runtime::clock;
 use slotward_search::{SearchError, StoredIndex, StoredSearch};
 
 use super::Search;

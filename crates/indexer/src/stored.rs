@@ -203,8 +203,7 @@ mod tests {
     /// Round-trips an index definition through a snapshot.
     fn stored(words: &str) -> StoredIndex {
         let keyspace = Box::leak(Box::new(slotward_keyspace::Keyspace::new(1, 1)));
-        let lazy_free =
-            slotward_node_base::platform::lazy_free::LazyFree::start(Default::default()).unwrap();
+        let lazy_free = slotward_runtime::lazy_free::LazyFree::start(Default::default()).unwrap();
         let search = Search::new(keyspace, lazy_free, 1);
         let words: Vec<&[u8]> = words.split(' ').map(str::as_bytes).collect();
         assert!(search.create(b"index", Definition::parse(&words).unwrap()));

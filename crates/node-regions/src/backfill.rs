@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use slotward_node::Node;
-use slotward_node_base::services::regions::segments;
+use slotward_engine::Node;
+use slotward_engine::state::regions::segments;
 use slotward_regions::{Backfill, Block};
 use tokio::sync::mpsc;
 

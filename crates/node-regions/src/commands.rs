@@ -1,18 +1,17 @@
 //! The `SLOTWARD` subcommands for replication between regions.
 
 use slotward_commands::{Access, Arg, CmdError, Command, Flags, KeySpec};
-use slotward_keyspace::DbIndex;
-use slotward_node::execution::call::{
+use slotward_engine::apply::replayed::{delete_slot, require_replay};
+use slotward_engine::commands::call::{
     CommandResult, Handler, HandlerFuture, NodeCall, NodeCommand,
 };
-use slotward_node::execution::replayed::{delete_slot, require_replay};
-use slotward_node::execution::rows::internal_subcommand as subcommand;
-use slotward_node::execution::rows::{ADMIN, db_index};
+use slotward_engine::commands::rows::{ADMIN, db_index, internal_subcommand as subcommand};
+use slotward_keyspace::DbIndex;
 use slotward_regions::active::ActiveStatus;
 use slotward_types::slot_of;
 
-use crate::active;
-use crate::{self as regions, FollowOptions, SwitchKind};
+use crate as regions;
+use crate::{FollowOptions, SwitchKind, active};
 
 const fn remote(
     name: &'static str,

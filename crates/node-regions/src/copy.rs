@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use anyhow::Context;
 use serde_bytes::ByteBuf;
-use slotward_node::cluster::moves::copy;
-use slotward_node_base::services::regions::log::LogHold;
+use slotward_cluster::moves::copy;
+use slotward_engine::state::regions::log::LogHold;
 use slotward_regions::Region;
 use slotward_topology::SlotRanges;
 use slotward_types::Slot;

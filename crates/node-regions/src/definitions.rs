@@ -5,17 +5,17 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use serde_bytes::ByteBuf;
+use slotward_cluster::control::update_shared_state;
+use slotward_cluster::users::{accepts_member_password, admits_members, with_member_login};
 use slotward_commands::CmdError;
 use slotward_config::SharedSettings;
+use slotward_engine::Node;
 use slotward_indexer::shared::{decode_payload, encode_payload};
-use slotward_node::Node;
-use slotward_node::cluster::control::update_shared_state;
-use slotward_node::cluster::users::{accepts_member_password, admits_members, with_member_login};
-use slotward_node::persistence::rollback::{self, Cause, RollbackWriter};
-use slotward_node_base::platform::random::random_bytes;
 use slotward_rdb::{ReadLimits, dump_functions, restore_functions};
 use slotward_regions::Region;
 use slotward_resp::encode_command;
+use slotward_runtime::random::random_bytes;
+use slotward_storage::rollback::{self, Cause, RollbackWriter};
 use slotward_topology::SharedStateKind;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -40,7 +40,7 @@ pub(super) fn payload(node: &Node, kind: SharedStateKind) -> Vec<u8> {
         _ if shared.version > 0 => shared.payload,
         SharedStateKind::Functions => dump_functions(node.scripts.functions.load().sources(), true),
         SharedStateKind::Indexes => encode_payload(&node.search.stored()),
-        _ => slotward_node::cluster::users::users_payload(node),
+        _ => slotward_cluster::users::users_payload(node),
     }
 }
 

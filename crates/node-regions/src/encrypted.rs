@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use anyhow::ensure;
 use slotward_encryption::{Policy, key_store};
-use slotward_node::Node;
+use slotward_engine::Node;
 
 use super::dial;
 use super::protocol::{Hello, Request};

@@ -13,8 +13,8 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use slotward_node::Node;
-use slotward_node::execution::worker::Worker;
+use slotward_engine::Node;
+use slotward_engine::worker::Worker;
 use slotward_regions::status::NodeStatus;
 use slotward_regions::{Checkpoint, Region, Resync, Role};
 use tokio::task::JoinSet;

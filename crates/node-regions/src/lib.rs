@@ -15,7 +15,6 @@ mod definitions;
 mod dial;
 mod encrypted;
 mod exchange;
-mod feature;
 mod follower;
 mod master;
 mod members;
@@ -28,6 +27,7 @@ mod serve;
 mod source;
 mod spool;
 mod status;
+mod subsystem;
 mod switch;
 pub(crate) mod verify;
 
@@ -37,18 +37,19 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use slotward_engine::Node;
+use slotward_engine::state::regions::Mode;
+use slotward_engine::worker::Worker;
 use slotward_regions::Region;
 use slotward_tasks::spawn_local;
 use tokio::task::JoinHandle;
 
-pub(crate) use dial::own_endpoint;
-pub use feature::RegionsFeature;
 use master::Master;
+
+pub(crate) use dial::own_endpoint;
 pub(crate) use pairing::{FollowOptions, follow, unfollow};
-use slotward_node::Node;
-use slotward_node::execution::worker::Worker;
-use slotward_node_base::services::regions::Mode;
 pub(crate) use status::{info, node_status, peer_status, region_status};
+pub use subsystem::RegionsSubsystem;
 pub(crate) use switch::{SwitchKind, hold_copies, switch};
 
 /// The interval of probes and of checks for a new role.

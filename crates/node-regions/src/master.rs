@@ -7,10 +7,10 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::ensure;
-use slotward_node::Node;
-use slotward_node::node::role::RoleWord;
-use slotward_node_base::services::pause::Paused;
-use slotward_node_base::services::regions::Gate;
+use slotward_clients::pause::Paused;
+use slotward_engine::Node;
+use slotward_engine::node::role::RoleWord;
+use slotward_engine::state::regions::Gate;
 use slotward_regions::{Region, is_replicated};
 use slotward_topology::SlotMap;
 use slotward_types::{Epoch, ReplOffset};

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use anyhow::Context;
 use serde::de::DeserializeOwned;
-use slotward_node::Node;
+use slotward_engine::Node;
 use slotward_topology::SlotRanges;
 use slotward_types::NodeId;
 use tokio::task::JoinSet;

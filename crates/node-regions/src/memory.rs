@@ -3,8 +3,8 @@
 //! Neither the size of a copy nor an average per slot would do. Commands can be several times as
 //! large as their data, and one hash tag can hold most of a node's keys.
 
-use slotward_node::Node;
-use slotward_node::cluster::moves::measure;
+use slotward_cluster::moves::measure;
+use slotward_engine::Node;
 use slotward_topology::SlotRanges;
 use tokio::sync::oneshot;
 

@@ -4,9 +4,9 @@ use std::cell::Cell;
 use std::convert::Infallible;
 use std::time::Duration;
 
-use slotward_node::Node;
-use slotward_node_base::platform::clock;
-use slotward_node_base::services::copies::{CopyKind, CopySample};
+use slotward_engine::Node;
+use slotward_engine::state::copies::{CopyKind, CopySample};
+use slotward_runtime::clock;
 
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
 

@@ -4,9 +4,9 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use anyhow::Context;
-use slotward_node::Node;
-use slotward_node_base::platform::clock;
-use slotward_node_base::services::regions::{Freshness, Mode};
+use slotward_engine::Node;
+use slotward_engine::state::regions::{Freshness, Mode};
+use slotward_runtime::clock;
 use slotward_types::Millis;
 use tokio::time::{sleep, timeout};
 

@@ -7,12 +7,11 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use serde::de::DeserializeOwned;
 use serde_bytes::ByteBuf;
+use slotward_cluster::control::NO_REQUESTER;
+use slotward_engine::Node;
 use slotward_regions::Block;
-
-use slotward_node::Node;
-use slotward_node::cluster::control::NO_REQUESTER;
-use slotward_node_base::platform::congestion;
 use slotward_regions::frame::{self, Decoder, HEADER_BYTES};
+use slotward_runtime::congestion;
 use slotward_tls::Wire;
 use slotward_topology::SharedStateKind;
 use tokio::io::{AsyncReadExt, copy as copy_bytes, split};

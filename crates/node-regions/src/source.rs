@@ -5,12 +5,13 @@ use std::convert::Infallible;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use slotward_node::node::positions::LogEnd;
-use slotward_node_base::services::regions::backlog::Transfer;
-use slotward_node_base::services::regions::log::LoggedBlock;
+use slotward_engine::node::positions::LogEnd;
+use slotward_engine::state::regions::backlog::Transfer;
+use slotward_engine::state::regions::log::LoggedBlock;
 use slotward_regions::{
     Backfill, Lineages, Region, Sender, Subscription, Tenure, ToFollower, ToSource,
 };
+use slotward_replica::ReplicaSubsystem;
 use slotward_topology::SlotRanges;
 use slotward_types::Slot;
 
@@ -47,7 +48,7 @@ pub(super) async fn serve(
         tenures: BTreeMap::new(),
         ownership: OwnershipWatch::default(),
         transfer,
-        last_mark: node.verification.region_mark_count(),
+        last_mark: node.subsystem::<ReplicaSubsystem>().verification.region_mark_count(),
     };
     loop {
         tokio::select! {
@@ -74,7 +75,7 @@ impl Link<'_> {
 
     /// Sends the marks that precede the next block.
     async fn send_marks(&mut self) -> anyhow::Result<()> {
-        let verification = &self.master.node.verification;
+        let verification = &self.master.node.subsystem::<ReplicaSubsystem>().verification;
         while let Some((number, text)) =
             verification.next_region_mark(self.last_mark, self.sender.next_block())
         {

@@ -9,9 +9,9 @@ use parking_lot::Mutex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use slotward_encryption::SpoolFile;
-use slotward_node::Node;
-use slotward_node::persistence::spool::spool_file;
+use slotward_engine::Node;
 use slotward_regions::frame::{self, Codec};
+use slotward_storage::spool::spool_file;
 use slotward_tasks::spawn_blocking;
 
 /// Write all messages, call [`Spool::rewind`], then read them.

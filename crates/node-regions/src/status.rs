@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use anyhow::Context;
 use parking_lot::Mutex;
-use slotward_node::Node;
-use slotward_node_base::platform::clock;
-use slotward_node_base::services::regions::backlog::{Source, Totals};
+use slotward_engine::Node;
+use slotward_engine::state::regions::backlog::{Source, Totals};
 use slotward_regions::status::{NodeStatus, RegionStatus};
+use slotward_runtime::clock;
 use slotward_types::NodeId;
 use tokio::task::JoinSet;
 use tokio::time::timeout;

@@ -5,11 +5,11 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
-use slotward_node::Node;
-use slotward_node::cluster::control;
-use slotward_node_base::platform::clock;
+use slotward_cluster::control;
+use slotward_engine::Node;
 use slotward_regions::status::NodeStatus;
 use slotward_regions::{Region, Resync, Role};
+use slotward_runtime::clock;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 

@@ -5,10 +5,11 @@ use std::sync::Arc;
 
 use anyhow::Context;
 use serde_bytes::ByteBuf;
-use slotward_node::Node;
-use slotward_node::cluster::control;
-use slotward_node::replication::verify::start_as_master;
-use slotward_node_base::platform::clock;
+use slotward_cluster::control;
+use slotward_engine::Node;
+use slotward_replica::ReplicaSubsystem;
+use slotward_replica::verify::start_as_master;
+use slotward_runtime::clock;
 use slotward_topology::SlotRanges;
 use slotward_types::NodeId;
 use slotward_verify::{Member, Request, Response, decode, encode};
@@ -30,7 +31,7 @@ pub(crate) async fn handle(node: &Arc<Node>, request: &[u8]) -> anyhow::Result<V
             start_as_master(node, mark, crosses_regions).await?;
             Response::Running
         }
-        Request::Fetch(id) => node.verification.fetch(id),
+        Request::Fetch(id) => node.subsystem::<ReplicaSubsystem>().verification.fetch(id),
     };
     Ok(encode(&response))
 }

@@ -5,8 +5,8 @@ use std::time::Instant;
 
 use serde::{Deserialize, Serialize};
 use slotward_commands::CmdError;
+use slotward_engine::commands::call::{CommandResult, NodeCall};
 use slotward_indexer::SearchIndex;
-use slotward_node::execution::call::{CommandResult, NodeCall};
 use slotward_resp::{Args, Reply};
 use slotward_search::{AggregateRequest, Aggregation, Locator, Row, Settings};
 use slotward_topology::SlotRanges;

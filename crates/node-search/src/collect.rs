@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use slotward_commands::CmdError;
+use slotward_engine::commands::call::NodeCall;
 use slotward_indexer::Search;
-use slotward_node::execution::call::NodeCall;
-use slotward_node_base::platform::barrier::Participant;
-use slotward_node_base::platform::working_memory::WorkingMemory;
+use slotward_runtime::barrier::Participant;
+use slotward_runtime::working_memory::WorkingMemory;
 use slotward_search::{Aggregation, Batch, Hits, SearchError};
 
 use super::query::{RunningQuery, command_error};

@@ -4,15 +4,15 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use slotward_cluster::fan_out::SHARD_WAIT_MAX;
 use slotward_commands::CmdError;
+use slotward_engine::commands::call::NodeCall;
 use slotward_indexer::feed::IndexProgress;
 use slotward_indexer::{Search, SearchIndex};
 use slotward_keyspace::Locked;
-use slotward_node::cluster::fan_out::SHARD_WAIT_MAX;
-use slotward_node::execution::call::NodeCall;
-use slotward_node_base::platform::clock;
 use slotward_resp::Args;
 use slotward_resp::known_error::INDEX_NOT_READY;
+use slotward_runtime::clock;
 use slotward_search::{Field, FieldKind};
 
 use super::index_not_found;

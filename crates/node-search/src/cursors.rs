@@ -1,9 +1,9 @@
 //! `WITHCURSOR` and `FT.CURSOR`.
 
 use slotward_commands::CmdError;
+use slotward_engine::commands::call::{CommandResult, NodeCall};
 use slotward_indexer::SearchIndex;
 use slotward_indexer::cursors::DEFAULT_PAGE_ROWS;
-use slotward_node::execution::call::{CommandResult, NodeCall};
 use slotward_proxy::cursor_prefix;
 use slotward_search::CursorOptions;
 

@@ -3,23 +3,24 @@
 //! These commands run in the worker barrier, so they are logged in the right order relative to
 //! writes. In a cluster, the sentinels store the definitions for all nodes.
 
+use slotward_clients::registry::mark;
+use slotward_cluster::control::{self, ClusterChange, update_shared_state};
 use slotward_commands::{CmdError, IndirectAccess};
+use slotward_engine::commands::call::{CommandResult, NodeCall};
 use slotward_indexer::copied::normalize_path;
 use slotward_indexer::stored::Change;
 use slotward_json::Path;
 use slotward_keyspace::DbIndex;
-use slotward_node::cluster::control::{self, ClusterChange, update_shared_state};
-use slotward_node::execution::call::{CommandResult, NodeCall};
-use slotward_node_base::services::clients::mark;
 use slotward_resp::{Args, OwnedArgs};
 use slotward_search::{Definition, Field, KeyType, SearchError};
 use slotward_topology::SharedStateKind;
 
 use super::documents::Deleted;
-use super::fan_out;
 use super::hits::SearchHits;
 use super::query::command_error;
-use super::{check_database, check_may_change, check_may_read, find_index, index_not_found};
+use super::{
+    check_database, check_may_change, check_may_read, fan_out, find_index, index_not_found,
+};
 
 /// Changes the definitions, locally or cluster-wide. In a cluster, the client gets its reply once
 /// the sentinels have committed the change.

@@ -1,9 +1,9 @@
 //! `FT.DICT…`: spellcheck dictionaries.
 
+use slotward_cluster::control;
 use slotward_commands::CmdError;
+use slotward_engine::commands::call::{CommandResult, NodeCall};
 use slotward_indexer::stored::Change;
-use slotward_node::cluster::control;
-use slotward_node::execution::call::{CommandResult, NodeCall};
 use slotward_topology::SharedStateKind;
 
 use super::definitions::change;

@@ -4,12 +4,12 @@
 //! They are propagated to replicas and the AOF as `HSET` and `DEL`.
 
 use serde::{Deserialize, Serialize};
+use slotward_cluster::fan_out::is_served;
 use slotward_commands::{CmdError, EventClass, IndirectAccess};
 use slotward_crdt::Change;
+use slotward_engine::commands::call::{CommandResult, NodeCall};
 use slotward_indexer::copied::Sources;
 use slotward_keyspace::{Db, DbIndex, ValueRef};
-use slotward_node::cluster::fan_out::is_served;
-use slotward_node::execution::call::{CommandResult, NodeCall};
 use slotward_resp::OwnedArgs;
 use slotward_search::{AddRequest, Definition, KeyType};
 use slotward_types::slot_of;

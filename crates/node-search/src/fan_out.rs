@@ -8,13 +8,13 @@ use std::time::{Duration, Instant};
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use slotward_cluster::fan_out::{self, ShardQuery, ShardReply, query_all, served_subset};
 use slotward_commands::CmdError;
+use slotward_engine::commands::call::{CommandResult, NodeCall};
 use slotward_indexer::SearchIndex;
-use slotward_node::cluster::fan_out::{self, ShardQuery, ShardReply, query_all, served_subset};
-use slotward_node::execution::call::{CommandResult, NodeCall};
-use slotward_node_base::platform::clock;
 use slotward_resp::known_error::{INDEX_NOT_READY, STALE_DEFINITIONS};
 use slotward_resp::{Args, OwnedArgs};
+use slotward_runtime::clock;
 use slotward_topology::SlotRanges;
 
 use super::aggregate::PartialAggregate;

@@ -6,10 +6,10 @@ use std::time::Instant;
 
 use serde::{Deserialize, Serialize};
 use slotward_commands::CmdError;
+use slotward_engine::commands::call::{CommandResult, NodeCall};
 use slotward_indexer::SearchIndex;
 use slotward_indexer::projection::{ReplyField, field_at, reply_expanded, visible_fields};
 use slotward_keyspace::ValueRef;
-use slotward_node::execution::call::{CommandResult, NodeCall};
 use slotward_resp::{Args, Protocol, Reply};
 use slotward_search::{
     Batch, Definition, Dialect, Highlighter, KeyType, Locator, Row, Scorer, SearchRequest, Value,

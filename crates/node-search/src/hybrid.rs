@@ -5,9 +5,9 @@ use std::time::Instant;
 
 use serde::{Deserialize, Serialize};
 use slotward_commands::CmdError;
+use slotward_engine::commands::call::{CommandResult, NodeCall};
 use slotward_indexer::SearchIndex;
 use slotward_indexer::projection::{source_of, value_at, visible_fields};
-use slotward_node::execution::call::{CommandResult, NodeCall};
 use slotward_resp::{Args, Reply};
 use slotward_search::{
     Batch, Candidate, CursorOptions, Definition, FieldKind, HybridRequest, Locator, Value,

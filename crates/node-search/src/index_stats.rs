@@ -4,9 +4,9 @@ use std::sync::atomic::Ordering;
 
 use serde::{Deserialize, Serialize};
 use slotward_commands::CmdError;
+use slotward_engine::Node;
+use slotward_engine::commands::call::NodeCall;
 use slotward_indexer::SearchIndex;
-use slotward_node::Node;
-use slotward_node::execution::call::NodeCall;
 use slotward_search::{Failures, Sizes};
 
 use super::completeness::catch_up;

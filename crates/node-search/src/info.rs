@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
-use slotward_node::execution::call::{CommandResult, NodeCall};
+use slotward_engine::commands::call::{CommandResult, NodeCall};
 use slotward_resp::{Protocol, Reply};
 use slotward_search::{Definition, Dialect, Field, FieldKind, KeyType, VectorAlgorithm};
 

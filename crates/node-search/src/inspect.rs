@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 use slotward_commands::CmdError;
+use slotward_engine::commands::call::{CommandResult, NodeCall};
 use slotward_indexer::SearchIndex;
 use slotward_indexer::projection::visible_fields;
-use slotward_node::execution::call::{CommandResult, NodeCall};
 use slotward_search::{Dialect, FieldKind, SearchRequest};
 use slotward_types::slot_of;
 

@@ -8,7 +8,6 @@ mod definitions;
 mod dictionaries;
 mod documents;
 pub(crate) mod fan_out;
-mod feature;
 mod hits;
 mod hybrid;
 mod index_stats;
@@ -19,6 +18,7 @@ mod profile;
 mod query;
 mod settings;
 mod spelling;
+mod subsystem;
 mod summary;
 mod synonyms;
 mod temporary;
@@ -28,21 +28,21 @@ mod wire;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use slotward_cluster::control::check_shared_state;
 use slotward_commands::{
     Access, Arg, CmdError, Command, Flags, Group, IndirectAccess, KeySpec, Merge, ProxyPolicy,
 };
+use slotward_engine::commands::call::{Handler, NodeCall, NodeCommand};
+use slotward_engine::commands::rows::row;
 use slotward_indexer::SearchIndex;
 use slotward_keyspace::DbIndex;
-use slotward_node::cluster::control::check_shared_state;
-use slotward_node::execution::call::{Handler, NodeCall, NodeCommand};
-use slotward_node::execution::rows::row;
-use slotward_node_base::platform::clock;
 use slotward_resp::Args;
+use slotward_runtime::clock;
 use slotward_topology::SharedStateKind;
 
 use self::completeness::complete_index;
 
-pub use feature::SearchFeature;
+pub use subsystem::SearchSubsystem;
 
 const WRITE: Flags = Flags::WRITE.union(Flags::DENYOOM);
 const INDEX: Arg = Arg::string("index");

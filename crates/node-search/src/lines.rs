@@ -4,9 +4,9 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use slotward_commands::SizeLimit;
+use slotward_engine::commands::call::{CommandResult, NodeCall};
 use slotward_indexer::SearchIndex;
 use slotward_indexer::projection::{reply_expanded, visible_fields};
-use slotward_node::execution::call::{CommandResult, NodeCall};
 use slotward_resp::{Protocol, Reply};
 use slotward_search::{
     AggregateRequest, Dialect, Locator, Matches, Presence, RequestOptions, Row, Value,

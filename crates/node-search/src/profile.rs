@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 use slotward_commands::CmdError;
+use slotward_engine::commands::call::{CommandResult, NodeCall};
 use slotward_indexer::SearchIndex;
-use slotward_node::execution::call::{CommandResult, NodeCall};
 use slotward_resp::{Protocol, Reply};
 use slotward_search::{Hits, Query, RequestOptions, Run};
 use slotward_topology::SlotRanges;

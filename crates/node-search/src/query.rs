@@ -6,12 +6,12 @@ use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 use slotward_commands::CmdError;
+use slotward_engine::commands::call::NodeCall;
 use slotward_indexer::loader::{LOADS_PER_SLICE, Loader, prefetch};
 use slotward_indexer::renames::{Location, RenamePosition};
 use slotward_indexer::{Search, SearchIndex};
 use slotward_keyspace::{Db, DbIndex, ValueRef};
-use slotward_node::execution::call::NodeCall;
-use slotward_node_base::platform::barrier::Participant;
+use slotward_runtime::barrier::Participant;
 use slotward_search::{Batch, Dialect, Locator, Run, SearchError};
 use slotward_topology::SlotRanges;
 use slotward_types::{Slot, slot_of};

@@ -1,10 +1,10 @@
 //! Search settings. `FT.CONFIG` uses the names of Redis's module, and `CONFIG` those of Redis 8.
 
 use slotward_commands::CmdError;
-use slotward_node::execution::call::{CommandResult, NodeCall};
-use slotward_node::settings::change;
+use slotward_engine::commands::call::{CommandResult, NodeCall};
 use slotward_resp::Protocol;
 use slotward_search::{Dialect, PatternLimits, Scorer, Settings};
+use slotward_settings::change;
 use slotward_types::glob_match;
 
 use super::warnings::Warnings;

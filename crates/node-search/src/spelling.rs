@@ -2,8 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 use slotward_commands::CmdError;
+use slotward_engine::commands::call::{CommandResult, NodeCall};
 use slotward_indexer::SearchIndex;
-use slotward_node::execution::call::{CommandResult, NodeCall};
 use slotward_resp::{Args, Protocol, Reply};
 use slotward_search::{Misspelled, SpellCheck};
 

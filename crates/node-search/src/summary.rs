@@ -5,8 +5,8 @@ use std::fmt::{Display, Write};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use slotward_engine::Node;
 use slotward_indexer::SearchIndex;
-use slotward_node::Node;
 use slotward_search::{Definition, Dialect, Field, FieldKind, VectorAlgorithm};
 
 /// Field types, in Redis's order.

@@ -1,10 +1,10 @@
 //! `FT.SYN…`: synonyms.
 
+use slotward_cluster::control;
 use slotward_commands::CmdError;
+use slotward_engine::commands::call::{CommandResult, NodeCall};
 use slotward_indexer::feed::IndexProgress;
 use slotward_indexer::stored::Change;
-use slotward_node::cluster::control;
-use slotward_node::execution::call::{CommandResult, NodeCall};
 
 use super::definitions::change;
 use super::query::command_error;

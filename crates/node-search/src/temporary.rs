@@ -6,13 +6,13 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use slotward_cluster::control::{self, update_shared_state};
 use slotward_commands::CmdError;
+use slotward_engine::Node;
 use slotward_indexer::stored::Change;
 use slotward_keyspace::DbIndex;
-use slotward_node::Node;
-use slotward_node::cluster::control::{self, update_shared_state};
-use slotward_node_base::platform::clock;
 use slotward_resp::OwnedArgs;
+use slotward_runtime::clock;
 use slotward_topology::SharedStateKind;
 
 /// Call periodically.

@@ -8,14 +8,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use slotward_engine::Node;
+use slotward_engine::memory::defrag::{Excess, active_effort};
+use slotward_engine::node::live::LiveSettings;
 use slotward_keyspace::{Db, DbIndex, DefragCursor, ExpiryPolicy, Locked};
-use slotward_node::Node;
-use slotward_node::node::live::LiveSettings;
-use slotward_node_base::platform::barrier::Participant;
-use slotward_node_base::platform::clock;
-use slotward_node_base::platform::memory::{self, Usage};
-use slotward_node_base::platform::threads::{Yielder, allow_preemption, pin_to_cpus};
-use slotward_node_base::services::defrag::{Excess, active_effort};
+use slotward_runtime::barrier::Participant;
+use slotward_runtime::clock;
+use slotward_runtime::memory::{self, Usage};
+use slotward_runtime::threads::{Yielder, allow_preemption, pin_to_cpus};
 use slotward_types::{Defrag, Slot, UnixMillis};
 
 /// Interval between checks of resident memory while clients write, and otherwise.

@@ -1,7 +1,7 @@
 //! What the process that hosts a node provides to it.
 
-use slotward_node::cluster::control::SentinelLauncher;
-use slotward_node::node::SentinelFiles;
+use slotward_cluster::control::SentinelLauncher;
+use slotward_engine::node::SentinelFiles;
 
 /// Hooks provided by the process that hosts the node.
 pub struct Host {

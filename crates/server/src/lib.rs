@@ -1,7 +1,8 @@
 //! Assembles and runs a data node: listeners, workers, timers and the HTTP port.
 //!
-//! **Invariant:** only this crate knows all features. Nothing below depends on it.
+//! **Invariant:** only this crate knows all subsystems. Nothing below depends on it.
 
+mod commands;
 mod connections;
 mod defrag;
 mod host;
@@ -9,14 +10,13 @@ mod http;
 mod run;
 mod secrets;
 mod stop;
-mod tier;
 mod timers;
 mod watchdog;
 
 pub use host::Host;
 pub use run::{replay_aof, run};
 pub use slotward_allocator::Allocator;
-pub use slotward_node::cluster::control::{
+pub use slotward_cluster::control::{
     EmbeddedSentinel, EmbeddedSentinelConfig, GroupCallback, SentinelLauncher,
 };
 

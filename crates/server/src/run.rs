@@ -7,24 +7,21 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::Context;
+use slotward_cluster::control::{self, Control, SentinelGroup};
+use slotward_cluster::users;
 use slotward_config::{Config, Settings};
+use slotward_engine::memory::expiry;
+use slotward_engine::module::timers as module_timers;
+use slotward_engine::node::subsystem::Subsystem;
+use slotward_engine::node::{Node, NodeParams, Rebind};
+use slotward_engine::state::release_marker;
 use slotward_indexer as search;
-use slotward_node::cluster::control::{Control, SentinelGroup};
-use slotward_node::cluster::{control, users};
-use slotward_node::execution::command_table::CommandTable;
-use slotward_node::execution::expiry;
-use slotward_node::execution::script::module::timers as module_timers;
-use slotward_node::node::feature::Feature;
-use slotward_node::node::{Node, NodeParams, Rebind};
-use slotward_node::persistence::{aof, dir_lock, encryption, loading, saves};
-use slotward_node::{replication, settings};
-use slotward_node_base::platform::{clock, descriptors, machine, memory, threads};
-use slotward_node_base::services::release_marker;
-use slotward_node_commands as commands;
-use slotward_node_regions::RegionsFeature;
-use slotward_node_search::SearchFeature;
+use slotward_node_regions::RegionsSubsystem;
+use slotward_node_search::SearchSubsystem;
+use slotward_runtime::{clock, descriptors, machine, memory, threads};
+use slotward_storage::{aof, dir_lock, encryption, loading, saves};
 use slotward_system::PidFile;
-use slotward_topology::{SlotMap, Topology};
+use slotward_tiering::Tiering;
 use tokio::sync::mpsc;
 
 use crate::connections::listen::{self, Listener};
@@ -32,8 +29,7 @@ use crate::connections::{proxy_ports, tls, worker};
 use crate::host::Host;
 use crate::secrets::ExternalSecrets;
 use crate::stop::{Exit, Signals, wait_for_shutdown};
-use crate::tier::TierFeature;
-use crate::{VERSION, defrag, http, timers};
+use crate::{VERSION, commands, defrag, http, timers};
 
 /// The time at startup during which connections wait in the backlog instead of getting `LOADING`.
 const LOADING_GRACE: Duration = Duration::from_millis(50);
@@ -66,11 +62,11 @@ pub fn run(
         .transpose()?;
     let node = Node::new(NodeParams {
         config_file: config_file.to_owned(),
-        ..node_params(config, workers, features(region_port), sentinel_group, host)?
+        ..node_params(config, workers, subsystems(region_port), sentinel_group, host)?
     })?;
     secrets.apply(&node);
     prepare(&node, &settings)?;
-    node.features.iter().try_for_each(|feature| feature.open(&node))?;
+    node.subsystems.iter().try_for_each(|subsystem| subsystem.open(&node))?;
     let pid_file = PidFile::write(&settings.pidfile)
         .with_context(|| format!("cannot write the pidfile {}", settings.pidfile))?;
     let threads = start_workers(&node, workers)?;
@@ -89,10 +85,10 @@ pub fn run(
         .loading
         .started_with_keys
         .store(node.keyspace.total_keys() > 0, Ordering::Relaxed);
-    node.features.iter().try_for_each(|feature| feature.start(&node))?;
-    replication::start(&node);
+    node.subsystems.iter().try_for_each(|subsystem| subsystem.start(&node))?;
+    slotward_replica::start(&node);
     control::start(&node)?;
-    slotward_node::cluster::recall::start(&node);
+    slotward_cluster::recall::start(&node);
     node.persistence.loading.end();
     start_tasks(&node, &settings, secrets);
     crate::watchdog::start(&node, &threads)?;
@@ -101,7 +97,7 @@ pub fn run(
     tracing::info!("Ready to accept connections tcp (port {port}, {workers} workers)");
     ready();
     let exit = runtime.block_on(wait_for_shutdown(&node, &mut signals));
-    slotward_node::persistence::disk_monitor::guard_exit(&node);
+    slotward_storage::disk_monitor::guard_exit(&node);
     Control::of(&node).sentinel_host.stop();
     node.process.shutdown.begin();
     node.network.listen_sockets.close();
@@ -109,7 +105,7 @@ pub fn run(
         anyhow::ensure!(worker.thread.join().is_ok(), "a worker panicked");
     }
     aof::finish(&node);
-    node.features.iter().for_each(|feature| feature.stop(&node));
+    node.subsystems.iter().for_each(|subsystem| subsystem.stop(&node));
     // An unfinished command of a module still holds the module's lock.
     if !node.barrier.has_long_guards() {
         slotward_modules::loaded().into_iter().for_each(slotward_modules::Module::shut_down);
@@ -131,9 +127,9 @@ fn prepare(node: &Arc<Node>, settings: &Settings) -> anyhow::Result<()> {
     node.warn_about_container_limit();
     slotward_system::make_private(Path::new(&settings.aclfile));
     node.load_keys()?;
-    commands::backup::load_backup_time(node);
+    slotward_storage::commands::backup::load_backup_time(node);
     // Failure is logged and not fatal.
-    let _ = settings::set_oom_score(settings, true);
+    let _ = slotward_settings::set_oom_score(settings, true);
     if settings.disable_thp {
         machine::disable_huge_pages();
     }
@@ -148,7 +144,7 @@ fn prepare(node: &Arc<Node>, settings: &Settings) -> anyhow::Result<()> {
 pub fn replay_aof(config: Config, directory: &Path, names: &[String]) -> anyhow::Result<()> {
     clock::start_calibration();
     let workers = worker_count(config.settings());
-    let node = Node::new(node_params(config, workers, features(None), None, Host::default())?)?;
+    let node = Node::new(node_params(config, workers, subsystems(None), None, Host::default())?)?;
     start_workers(&node, workers)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let outcome = runtime.block_on(aof::load_read_only(&node, directory, names));
@@ -156,42 +152,45 @@ pub fn replay_aof(config: Config, directory: &Path, names: &[String]) -> anyhow:
     outcome
 }
 
-/// All features. `region_port` has the sockets of that port, if it is set.
-fn features(region_port: Option<Vec<TcpListener>>) -> Vec<Box<dyn Feature>> {
-    vec![Box::new(TierFeature), Box::new(SearchFeature), Box::new(RegionsFeature::new(region_port))]
+/// All subsystems. `region_port` has the sockets of that port, if it is set.
+fn subsystems(region_port: Option<Vec<TcpListener>>) -> Vec<Box<dyn Subsystem>> {
+    vec![
+        Box::<slotward_storage::Storage>::default(),
+        Box::<slotward_replica::ReplicaSubsystem>::default(),
+        Box::<slotward_cluster::Cluster>::default(),
+        Box::new(Tiering),
+        Box::new(SearchSubsystem),
+        Box::new(RegionsSubsystem::new(region_port)),
+    ]
 }
 
 /// The startup parameters of a node without a configuration file.
 fn node_params(
     config: Config,
     workers: usize,
-    features: Vec<Box<dyn Feature>>,
+    subsystems: Vec<Box<dyn Subsystem>>,
     sentinel_group: Option<SentinelGroup>,
     host: Host,
 ) -> anyhow::Result<NodeParams> {
-    let table = CommandTable::new(&commands::all(), &features, config.settings())?;
-    commands::module::load_configured(&table, &config)?;
+    let params = NodeParams::new(config, &commands::all(), subsystems)?;
+    commands::module::load_configured(&params.commands, &params.config)?;
     Ok(NodeParams {
-        commands: table,
-        features,
         rebind: Rebind {
             client_port: listen::rebind,
             proxy_ports: proxy_ports::rebind,
             tls: tls::on_settings,
         },
-        config,
-        config_file: String::new(),
         workers,
         seed: random_seed()?,
-        slot_map: SlotMap::new(Arc::new(Topology::default()), None),
         is_managed: sentinel_group.is_some(),
         control: Box::new(Control::new(
             sentinel_group,
             host.sentinel,
-            settings::shared::apply_from_cluster,
+            slotward_settings::shared::apply_from_cluster,
         )),
         sentinel_files: host.sentinel_files,
         set_log_level: host.set_log_level,
+        ..params
     })
 }
 
@@ -225,13 +224,13 @@ fn enter_data_dir(
     let is_released = release_marker::is_released(config.settings());
     let secrets = ExternalSecrets::compare(config);
     if sentinel_group.is_some() || is_released {
-        settings::shared::load_cached(config);
+        slotward_settings::shared::load_cached(config);
     }
     if is_released {
         config.adopt_shared();
         release_marker::restore_released(config).map_err(anyhow::Error::msg)?;
     }
-    settings::write_block::load(config).map_err(anyhow::Error::msg)?;
+    slotward_settings::write_block::load(config).map_err(anyhow::Error::msg)?;
     Ok((sentinel_group, secrets))
 }
 

@@ -8,12 +8,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use slotward_acl::{DEFAULT_USER, PasswordHash};
+use slotward_clients::secret_record;
+use slotward_cluster::{control, users};
 use slotward_commands::CmdError;
 use slotward_config::{Config, SharedSettings, bytes_of, text_of};
-use slotward_node::Node;
-use slotward_node::cluster::{control, users};
-use slotward_node::settings::shared;
-use slotward_node_base::services::secret_record;
+use slotward_engine::Node;
+use slotward_settings::shared;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 

@@ -8,12 +8,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use slotward_cluster::control;
 use slotward_config::Settings;
-use slotward_node::cluster::control;
-use slotward_node::persistence::{aof, saves};
-use slotward_node::state::aof::Phase;
-use slotward_node::{Node, replication};
-use slotward_node_base::services::shutdown::ShutdownOptions;
+use slotward_engine::Node;
+use slotward_engine::state::aof::Phase;
+use slotward_engine::state::shutdown::ShutdownOptions;
+use slotward_storage::{aof, saves};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// The polling interval while `DEBUG PAUSE-CRON` is active.
@@ -55,7 +55,7 @@ pub(crate) async fn wait_for_shutdown(node: &Arc<Node>, signals: &mut Signals) -
             Some(_) => tracing::warn!("Shutdown manually aborted."),
             None => {}
         }
-        replication::cancel_drain(node);
+        slotward_replica::cancel_drain(node);
         control::cancel_stop(node);
     }
 }
@@ -68,7 +68,7 @@ async fn prepare_exit(node: &Arc<Node>, signals: &mut Signals) -> bool {
         while node.process.timers_paused.load(Ordering::Relaxed) {
             tokio::time::sleep(PAUSE_POLL_INTERVAL).await;
         }
-        replication::drain_for_shutdown(node, control::stop(node)).await;
+        slotward_replica::drain_for_shutdown(node, control::stop(node)).await;
         if node.scripts.longest_running().is_some() {
             node.barrier.run(|| ()).await;
         }
@@ -84,7 +84,7 @@ async fn prepare_exit(node: &Arc<Node>, signals: &mut Signals) -> bool {
             return false;
         }
     }
-    replication::report_lag(node);
+    slotward_replica::report_lag(node);
     let may_exit = aof::may_shut_down(node, shutdown.options())
         && tokio::select! {
             is_saved = saves::save_on_shutdown(node, shutdown.options()) => is_saved,
@@ -156,8 +156,8 @@ async fn exit_around_script(node: &Node, is_signal: bool) -> Option<Exit> {
         "A script has written and does not end. Exiting without its writes, a handover or a snapshot."
     );
     node.persistence.saves.stop();
-    replication::drain_around_script(node).await;
-    replication::report_lag(node);
+    slotward_replica::drain_around_script(node).await;
+    slotward_replica::report_lag(node);
     Some(if needs_snapshot { Exit::Unsaved } else { Exit::Complete })
 }
 

@@ -5,24 +5,21 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use slotward_node::Node;
-use slotward_node::execution::blocking;
-use slotward_node::execution::eviction;
-use slotward_node::execution::replica_expiry;
-use slotward_node::execution::worker::Worker;
-use slotward_node::persistence::aof;
-use slotward_node::persistence::disk_monitor;
-use slotward_node::persistence::saves;
-use slotward_node::proxy;
-use slotward_node_base::platform::clock;
-use slotward_node_base::services::balance::Balancer;
-use slotward_node_base::services::client_eviction;
-use slotward_node_base::services::clients::{Client, mark};
-use slotward_node_base::services::gather::Gatherer;
+use slotward_clients::balance::Balancer;
+use slotward_clients::client_eviction;
+use slotward_clients::registry::{Client, mark};
+use slotward_engine::apply::replica_expiry;
+use slotward_engine::memory::eviction;
+use slotward_engine::worker::Worker;
+use slotward_engine::{Node, blocking, proxy};
+use slotward_replica::ReplicaSubsystem;
+use slotward_runtime::clock;
+use slotward_storage::{aof, disk_monitor, saves};
 use slotward_tasks::Ticker;
 use slotward_types::Millis;
 
 use crate::connections::unauthenticated::Unauthenticated;
+use slotward_clients::gather::Gatherer;
 
 /// The tick interval, at which rates are sampled.
 const TICK_INTERVAL: Duration = Duration::from_millis(100);
@@ -71,7 +68,7 @@ pub(crate) async fn run(worker: Rc<Worker>) {
         aof::tick(node);
         node.in_sync.tick();
         proxy::peers::tick(node);
-        node.verification.tick();
+        node.subsystem::<ReplicaSubsystem>().verification.tick();
         ticks_without_lease =
             if node.role.holds_lease(node.role.load()) { 0 } else { ticks_without_lease + 1 };
         if ticks_without_lease == LEASE_LOST_TICKS {
@@ -85,8 +82,8 @@ pub(crate) async fn run(worker: Rc<Worker>) {
             balancer.give_orders(&node.workers.loads, clock::boot_now());
             check_mailboxes(node);
             node.observe.end_second(&node.live.load().settings);
-            for feature in &node.features {
-                feature.on_timer(node).await;
+            for subsystem in &node.subsystems {
+                subsystem.on_timer(node).await;
             }
         }
         if ticks.is_multiple_of(NOTICE_TICKS) {

@@ -14,9 +14,9 @@ use std::time::Duration;
 use std::{fs, io, thread};
 
 use slotward_commands::CommandId;
-use slotward_node::Node;
-use slotward_node::execution::worker::Worker;
-use slotward_node::persistence::aof;
+use slotward_engine::Node;
+use slotward_engine::worker::Worker;
+use slotward_storage::aof;
 use tokio::runtime::RuntimeMetrics;
 
 use crate::connections::worker::WorkerThread;

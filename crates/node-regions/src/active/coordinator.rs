@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
-use slotward_node::Node;
+use slotward_engine::Node;
 use slotward_regions::active::{Member, Membership, Phase};
 use tokio::time::sleep;
 

@@ -8,10 +8,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use slotward_crdt::{CLOCK_SKEW_MS_MAX, RegionId};
-use slotward_node::Node;
-use slotward_node_base::platform::clock;
-use slotward_node_base::platform::random::random_bytes;
+use slotward_engine::Node;
 use slotward_regions::active::{Membership, Phase};
+use slotward_runtime::clock;
+use slotward_runtime::random::random_bytes;
 use slotward_topology::SlotRanges;
 use tokio::time::{sleep, timeout};
 

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
-use slotward_node::Node;
-use slotward_node::cluster::control::NO_REQUESTER;
+use slotward_cluster::control::NO_REQUESTER;
+use slotward_engine::Node;
 use slotward_regions::Regions;
 use slotward_regions::active::{Member, Membership, Phase};
 

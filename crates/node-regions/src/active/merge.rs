@@ -11,11 +11,11 @@ use std::time::Instant;
 
 use parking_lot::Mutex;
 use slotward_crdt::{Delta, LinkId, SlotState, Store};
+use slotward_engine::apply::Applier;
+use slotward_engine::worker::Worker;
 use slotward_keyspace::Locked;
-use slotward_node::execution::apply::Applier;
-use slotward_node::execution::worker::Worker;
-use slotward_node::persistence::rollback;
-use slotward_node_base::platform::threads;
+use slotward_runtime::threads;
+use slotward_storage::rollback;
 use slotward_topology::SlotRanges;
 use slotward_types::Slot;
 use tokio::sync::Notify;

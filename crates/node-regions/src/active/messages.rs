@@ -11,13 +11,12 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
+use slotward_clients::pubsub::Scope;
 use slotward_crdt::RegionId;
+use slotward_engine::Node;
+use slotward_engine::state::regions::outbox::{Message, Queue, Queued};
+use slotward_engine::worker::Worker;
 use slotward_keyspace::DbIndex;
-use slotward_node::Node;
-use slotward_node::cluster;
-use slotward_node::execution::worker::Worker;
-use slotward_node_base::services::pubsub::Scope;
-use slotward_node_base::services::regions::outbox::{Message, Queue, Queued};
 use slotward_resp::OwnedArgs;
 use slotward_types::slot_of;
 use tokio::time::{sleep, timeout};
@@ -177,7 +176,7 @@ pub(super) async fn publish(worker: &Worker, master: &Master, messages: Vec<Mess
         let _barrier = worker.participant.enter();
         node.pubsub.publish(scope, &channel, &text, || {
             if node.is_cluster() {
-                cluster::pubsub::send(node, scope, &channel, &text);
+                slotward_cluster::pubsub::send(node, scope, &channel, &text);
             } else if master.may_append() && node.replication.is_propagating() {
                 let command = OwnedArgs::from_iter([name.as_bytes(), &channel[..], &text[..]]);
                 node.replication

@@ -29,24 +29,25 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-pub(crate) use membership::{committed, join, leave, remove_by_name};
-pub(crate) use messages::forward;
 use slotward_crdt::Metadata;
+use slotward_engine::Node;
+use slotward_engine::worker::Worker;
 use slotward_keyspace::Listener;
 use slotward_regions::active::{Membership, PairMembership};
+use slotward_runtime::clock;
 use slotward_types::{Slot, UnixMillis};
-
-use slotward_node::Node;
-use slotward_node::execution::worker::Worker;
-use slotward_node_base::platform::clock;
-pub(super) use status::info;
-pub(crate) use status::{peer_status, region_status};
 use tokio::task::{JoinHandle, yield_now};
 use tokio::time::sleep;
 
 use self::protocol::{ActiveRequest, Envelope, Purpose};
 use super::connection::Connection;
 use super::master::Master;
+
+pub(crate) use membership::{committed, join, leave, remove_by_name};
+pub(crate) use messages::forward;
+
+pub(super) use status::info;
+pub(crate) use status::{peer_status, region_status};
 
 /// The interval of heartbeats, of changes to subscriptions and of garbage collection.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(200);

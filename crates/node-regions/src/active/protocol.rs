@@ -3,8 +3,8 @@
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 use slotward_crdt::{Batch, RegionId};
-use slotward_node_base::services::regions::outbox::Message;
-use slotward_node_base::services::regions::reads::ReadKey;
+use slotward_engine::state::regions::outbox::Message;
+use slotward_engine::state::regions::reads::ReadKey;
 use slotward_regions::active::{ActiveMaster, Member, Membership, PairMembership, PeerLag, Roster};
 
 use crate::protocol::SourceMaster;

@@ -2,11 +2,11 @@
 //! are hints: they are neither logged nor repeated.
 
 use slotward_crdt::{Access, KeyName};
+use slotward_engine::Node;
+use slotward_engine::state::regions::reads::ReadKey;
+use slotward_engine::worker::Worker;
 use slotward_keyspace::{Db, DbIndex, ExpiryPolicy, Locked};
-use slotward_node::Node;
-use slotward_node::execution::worker::Worker;
-use slotward_node_base::platform::clock;
-use slotward_node_base::services::regions::reads::ReadKey;
+use slotward_runtime::clock;
 use tokio::task::yield_now;
 
 const KEYS_PER_YIELD: usize = 512;

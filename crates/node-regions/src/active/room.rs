@@ -2,9 +2,9 @@
 
 use std::rc::Rc;
 
-use slotward_node::Node;
-use slotward_node::execution::eviction::{self, MemoryStatus};
-use slotward_node::execution::worker::Worker;
+use slotward_engine::Node;
+use slotward_engine::memory::eviction::{self, MemoryStatus};
+use slotward_engine::worker::Worker;
 use tokio::task::yield_now;
 
 /// Merges may exceed `maxmemory` by this fraction, since both regions fill up at the same time.

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use anyhow::{Context, anyhow};
 use serde::de::DeserializeOwned;
 use slotward_crdt::RegionId;
-use slotward_node::Node;
+use slotward_engine::Node;
 use slotward_regions::active::{Member, Membership};
 use slotward_regions::frame::{self, Codec};
 use slotward_tls::Wire;

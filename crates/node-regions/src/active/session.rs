@@ -14,12 +14,12 @@ use slotward_crdt::{
     CLOCK_SKEW_MS_MAX, Identity, LinkId, Metadata, Note, Progress, Receiver, Recovery, RegionId,
     Timestamp, may_send,
 };
-use slotward_node::Node;
-use slotward_node::execution::worker::Worker;
-use slotward_node_base::platform::clock;
-use slotward_node_base::services::regions::active::NO_TIME_LIMIT;
-use slotward_node_base::services::regions::reads::ReadKey;
+use slotward_engine::Node;
+use slotward_engine::state::regions::active::NO_TIME_LIMIT;
+use slotward_engine::state::regions::reads::ReadKey;
+use slotward_engine::worker::Worker;
 use slotward_regions::active::{ActiveMaster, Membership, Roster};
+use slotward_runtime::clock;
 use slotward_tasks::spawn_local;
 use slotward_topology::SlotRanges;
 use slotward_types::{NodeId, Slot, UnixMillis};

@@ -7,13 +7,13 @@ use std::time::Duration;
 use slotward_allocator::TransientScope;
 use slotward_commands::KeyspaceStore;
 use slotward_crdt::SlotState;
+use slotward_engine::Node;
+use slotward_engine::locks::{self, ExclusiveGuard};
+use slotward_engine::worker::Worker;
 use slotward_keyspace::{Db, DbIndex, ExpiryPolicy, Locked};
-use slotward_node::Node;
-use slotward_node::execution::locking::{self, ExclusiveGuard};
-use slotward_node::execution::worker::Worker;
-use slotward_node_base::platform::barrier::{BarrierGuard, LongBarrierGuard};
-use slotward_node_base::platform::clock;
-use slotward_node_base::platform::working_memory::WorkingMemory;
+use slotward_runtime::barrier::{BarrierGuard, LongBarrierGuard};
+use slotward_runtime::clock;
+use slotward_runtime::working_memory::WorkingMemory;
 use slotward_types::Slot;
 use tokio::time::timeout;
 
@@ -75,7 +75,7 @@ pub(super) async fn lock_all<'w>(
                 break missing;
             }
             for slot in missing {
-                let lock = locking::lock_one_more(worker, slot, &mut barrier, &mut locked);
+                let lock = locks::lock_one_more(worker, slot, &mut barrier, &mut locked);
                 timeout(LOCK_TIMEOUT, lock).await.ok()?;
             }
         };

@@ -8,13 +8,12 @@ use std::sync::atomic::Ordering;
 use anyhow::ensure;
 use slotward_commands::{ExpiredData, KeyspaceStore};
 use slotward_crdt::{Access, Delta, Edit, KeyName, MergeOptions, Merged, Report};
+use slotward_engine::apply::Applier;
+use slotward_engine::{Node, blocking};
 use slotward_keyspace::{Db, DbIndex, ExpiryPolicy, Locked};
-use slotward_node::Node;
-use slotward_node::execution::apply::Applier;
-use slotward_node::execution::blocking;
-use slotward_node_base::platform::clock;
-use slotward_node_base::platform::working_memory::WorkingMemory;
 use slotward_resp::OwnedArgs;
+use slotward_runtime::clock;
+use slotward_runtime::working_memory::WorkingMemory;
 use slotward_types::{Slot, UnixMillis};
 use tokio::task::yield_now;
 

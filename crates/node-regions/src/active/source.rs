@@ -11,10 +11,11 @@ use std::time::{Duration, Instant};
 use anyhow::Context;
 use parking_lot::Mutex;
 use slotward_crdt::{Batch, Delta, RegionId, Sender};
+use slotward_engine::state::regions::outbox::Queued;
+use slotward_engine::state::regions::reads::ReadKey;
 use slotward_keyspace::{Locked, SlotGuard};
-use slotward_node_base::platform::working_memory::WorkingMemory;
-use slotward_node_base::services::regions::outbox::Queued;
-use slotward_node_base::services::regions::reads::ReadKey;
+use slotward_replica::ReplicaSubsystem;
+use slotward_runtime::working_memory::WorkingMemory;
 use slotward_types::Slot;
 use tokio::task::yield_now;
 use tokio::time::{MissedTickBehavior, interval, timeout};
@@ -50,7 +51,7 @@ pub(super) async fn serve(
     connection.reply(&()).await?;
     let mut link = Link {
         sender: Arc::new(Mutex::new(Sender::new(envelope.from.id, session.metadata()))),
-        last_mark: session.node.verification.region_mark_count(),
+        last_mark: session.node.subsystem::<ReplicaSubsystem>().verification.region_mark_count(),
         peer: envelope.from.id,
         last_heartbeat: None,
         last_reads: 0,
@@ -118,7 +119,10 @@ impl Link<'_> {
             self.sender.lock().enable_v3();
         }
         // These are taken first, so that this round has the writes before them.
-        let mark = node.verification.next_region_mark(self.last_mark, u64::MAX);
+        let mark = node
+            .subsystem::<ReplicaSubsystem>()
+            .verification
+            .next_region_mark(self.last_mark, u64::MAX);
         let number = session.heartbeats.get();
         let heartbeat =
             (self.last_heartbeat != Some(number)).then(|| session.last_heartbeat.borrow().clone());

@@ -4,11 +4,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 
 use anyhow::Context;
-use slotward_node::Node;
-use slotward_node_base::platform::clock;
+use slotward_engine::Node;
 use slotward_regions::active::{
     ActiveMaster, ActiveStatus, Member, Membership, PairMembership, PeerLag,
 };
+use slotward_runtime::clock;
 use slotward_types::Slot;
 
 use super::membership::{NOT_ACTIVE, committed};

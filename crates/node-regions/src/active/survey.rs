@@ -3,9 +3,9 @@
 use std::sync::atomic::Ordering;
 
 use slotward_crdt::{Progress, REGIONS_MAX, RegionSet};
-use slotward_node_base::platform::clock;
-use slotward_node_base::services::regions::Mode;
+use slotward_engine::state::regions::Mode;
 use slotward_regions::active::ActiveMaster;
+use slotward_runtime::clock;
 use slotward_topology::SlotRanges;
 use slotward_types::{Slot, UnixMillis};
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use anyhow::{Context, ensure};
-use slotward_node::Node;
+use slotward_engine::Node;
 use slotward_regions::active::Membership;
 
 use super::preflight;

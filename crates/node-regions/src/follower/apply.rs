@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use anyhow::ensure;
 use slotward_commands::{CommandLookup, Flags};
+use slotward_engine::Node;
+use slotward_engine::apply::{Applier, ApplyError, BatchApplier, slot_of_unit};
+use slotward_engine::output::replica_lag;
 use slotward_keyspace::DbIndex;
-use slotward_node::Node;
-use slotward_node::execution::apply::{Applier, ApplyError, BatchApplier, slot_of_unit};
-use slotward_node::execution::replica_lag;
-use slotward_node_base::platform::clock;
 use slotward_regions::{Block, Entry, LinkId, Record, Scope};
 use slotward_replication::{StreamParser, Unit};
 use slotward_resp::{Args, encode_command};
+use slotward_runtime::clock;
 use slotward_types::ReplOffset;
 use smallvec::SmallVec;
 

@@ -5,10 +5,10 @@
 //! longer locked. That is safe because no barrier action and no slot move runs in between.
 
 use slotward_commands::{CommandLookup, Flags, Group};
-use slotward_node::execution::apply::{BatchApplier, Failure, UnitBatch};
-use slotward_node_base::platform::clock;
+use slotward_engine::apply::{BatchApplier, Failure, UnitBatch};
 use slotward_regions::{Entry, LinkId, Record};
 use slotward_resp::Args;
+use slotward_runtime::clock;
 use slotward_topology::SlotRanges;
 use slotward_types::Slot;
 

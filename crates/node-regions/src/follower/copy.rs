@@ -7,12 +7,12 @@ use std::time::{Duration, Instant};
 
 use anyhow::{bail, ensure};
 use serde_bytes::ByteBuf;
+use slotward_engine::apply::{Applier, ApplyError};
+use slotward_engine::state::regions::segments;
 use slotward_keyspace::DbIndex;
-use slotward_node::execution::apply::{Applier, ApplyError};
-use slotward_node_base::platform::clock;
-use slotward_node_base::services::regions::segments;
 use slotward_regions::{CopyJob, Record, Region, Scope, encode_empty};
 use slotward_resp::encode_command;
+use slotward_runtime::clock;
 use slotward_tasks::spawn_local;
 use slotward_topology::SlotRanges;
 use slotward_types::{ReplOffset, Slot};

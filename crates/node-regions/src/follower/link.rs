@@ -2,9 +2,9 @@
 
 use std::rc::Rc;
 
-use slotward_node::replication::verify;
-use slotward_node_base::platform::clock;
 use slotward_regions::{LinkId, Resync, SubscriptionReply, ToFollower, ToSource};
+use slotward_replica::verify;
+use slotward_runtime::clock;
 use slotward_tasks::spawn_local;
 use slotward_verify::Mark;
 use tokio::time::{MissedTickBehavior, interval, sleep};

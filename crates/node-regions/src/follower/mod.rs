@@ -15,12 +15,12 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use anyhow::bail;
-use slotward_node::Node;
-use slotward_node::execution::worker::Worker;
-use slotward_node_base::platform::clock;
-use slotward_node_base::services::regions::Freshness;
+use slotward_engine::Node;
+use slotward_engine::state::regions::Freshness;
+use slotward_engine::worker::Worker;
 use slotward_regions::status::Progress;
 use slotward_regions::{LinkId, Receiver, Region};
+use slotward_runtime::clock;
 use slotward_tasks::spawn_local;
 use slotward_topology::SlotRanges;
 use slotward_types::NodeId;

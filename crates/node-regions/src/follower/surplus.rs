@@ -2,10 +2,10 @@
 
 use std::rc::Rc;
 
-use slotward_node::Node;
-use slotward_node::persistence::rollback::{self, Cause, RollbackWriter};
+use slotward_engine::Node;
 use slotward_regions::{Block, Divergence, EMPTY_DB_ARG, UNSAVED, WriteId, is_empty_command};
 use slotward_replication::Unit;
+use slotward_storage::rollback::{self, Cause, RollbackWriter};
 
 use super::Follower;
 use super::apply::EntryParser;

@@ -8,8 +8,8 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 use std::task::{Poll, Waker};
 
-use slotward_node::execution::worker::Worker;
-use slotward_node::execution::writing::RoundEnd;
+use slotward_engine::output::writing::RoundEnd;
+use slotward_engine::worker::Worker;
 
 /// A per-worker limiter and its wait queue.
 #[derive(Debug, Default)]

@@ -5,10 +5,10 @@ use std::os::fd::AsFd;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use slotward_node::Node;
-use slotward_node::execution::worker::Access;
-use slotward_node_base::platform::stream::AcceptedSocket;
-use slotward_node_base::services::proxy::Endpoint;
+use slotward_clients::proxy::Endpoint;
+use slotward_engine::Node;
+use slotward_engine::worker::Access;
+use slotward_runtime::stream::AcceptedSocket;
 use slotward_system::{DescriptorReserve, SpareDescriptor, has_pending_connection};
 use tokio::time::sleep;
 

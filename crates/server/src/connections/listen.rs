@@ -9,11 +9,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use rustix::net::{SocketAddrAny, SocketFlags, acceptfrom_with};
+use slotward_clients::proxy::Endpoint;
 use slotward_config::Settings;
-use slotward_node::Node;
-use slotward_node::execution::worker::{Access, Job};
-use slotward_node_base::platform::stream::AcceptedSocket;
-use slotward_node_base::services::proxy::Endpoint;
+use slotward_engine::Node;
+use slotward_engine::worker::{Access, Job};
+use slotward_runtime::stream::AcceptedSocket;
 use slotward_system::{DescriptorReserve, has_pending_connection, set_keepalive};
 use socket2::{Domain, Protocol, SockAddr, SockRef, Socket, Type};
 use tokio::io::unix::AsyncFd;

@@ -3,9 +3,9 @@
 use std::net::TcpListener;
 use std::sync::Arc;
 
+use slotward_clients::proxy::Endpoint;
 use slotward_config::Settings;
-use slotward_node::Node;
-use slotward_node_base::services::proxy::Endpoint;
+use slotward_engine::Node;
 use tokio::runtime::Handle;
 
 use super::listen::{self, Listener};

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use slotward_node::Node;
-use slotward_node_base::platform::clock;
-use slotward_node_base::services::clients::Client;
+use slotward_clients::registry::Client;
+use slotward_engine::Node;
+use slotward_runtime::clock;
 
 const UNAUTHENTICATED_MAX: usize = 256;
 /// Grace period before a connection counts: thousands of clients may connect at once and all be

@@ -7,10 +7,10 @@ use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
 
 use anyhow::Context;
-use slotward_node::Node;
-use slotward_node::execution::pubsub;
-use slotward_node::execution::worker::{Job, Worker};
-use slotward_node_base::platform::threads::{pin_to_cpus, prefer_low_latency};
+use slotward_engine::Node;
+use slotward_engine::connection::pubsub;
+use slotward_engine::worker::{Job, Worker};
+use slotward_runtime::threads::{pin_to_cpus, prefer_low_latency};
 use slotward_uring::Ring;
 use tokio::runtime::{LocalOptions, RuntimeMetrics};
 use tokio::sync::mpsc;

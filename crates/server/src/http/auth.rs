@@ -1,8 +1,8 @@
 //! HTTP authentication, with the same users, permissions and ACL log as client connections.
 
+use slotward_clients::acl::HttpLogin;
+use slotward_engine::Node;
 use slotward_http::{AccessDenied, Request};
-use slotward_node::Node;
-use slotward_node_base::services::acl::HttpLogin;
 
 /// Checks that the request's user may run `INFO`.
 pub(super) fn authorize(node: &Node, request: &Request) -> Result<(), AccessDenied> {

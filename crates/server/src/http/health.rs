@@ -5,9 +5,9 @@
 
 use std::sync::atomic::Ordering;
 
+use slotward_cluster::control;
+use slotward_engine::Node;
 use slotward_http::Status;
-use slotward_node::Node;
-use slotward_node::cluster::control;
 use slotward_types::Millis;
 
 pub(super) const INDEXING: &str = "building search indexes";

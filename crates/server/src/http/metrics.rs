@@ -7,12 +7,13 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use slotward_cluster::control::Control;
+use slotward_engine::Node;
 use slotward_http::{Bytes, Response, Status};
-use slotward_node::Node;
-use slotward_node::cluster::control::Control;
-use slotward_node_base::platform::clock;
-use slotward_node_commands::info;
+use slotward_runtime::clock;
 use tokio::sync::{Mutex, oneshot};
+
+use crate::commands::info;
 
 /// The cache's lifetime, as a multiple of the time taken to render it.
 const CACHE_TTL_FACTOR: u32 = 20;

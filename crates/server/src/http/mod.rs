@@ -17,13 +17,13 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use slotward_config::Settings;
 use slotward_console::Console;
+use slotward_engine::Node;
 use slotward_http::{AccessDenied, Request, Route, Security, Site};
 use tokio::runtime::Handle;
 use tokio::task::AbortHandle;
 
 use crate::connections::{listen, tls};
 use metrics::Metrics;
-use slotward_node::Node;
 
 /// Nice value of the HTTP thread, so that workers get priority when CPUs are scarce.
 const NICENESS: i32 = 10;

@@ -5,8 +5,8 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use slotward_node::Node;
-use slotward_node::cluster::control;
+use slotward_cluster::control;
+use slotward_engine::Node;
 use slotward_topology::{Liveness, Member};
 
 #[derive(Default)]

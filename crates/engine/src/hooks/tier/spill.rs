@@ -1,0 +1,101 @@
+//! Moves values to the tier while a data set larger than memory is loaded.
+//!
+//! A snapshot begins with the values that were in memory, so those stay there. The thread that
+//! usually offloads cannot tell them apart, nor reach the keyspace of a full sync.
+
+use std::sync::Once;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use slotward_keyspace::{
+    Db, DbIndex, ExpiryPolicy, FreeMemory, Key, Keyspace, Locked, Sampler, SizeRange, Tiering,
+};
+use slotward_runtime::clock;
+use slotward_tier::AppendError;
+use slotward_types::UnixMillis;
+
+use crate::node::live::LiveSettings;
+
+const DISK_WAIT: Duration = Duration::from_millis(1);
+/// Keys sampled after a batch of the loader: enough to find the few values among many keys.
+const SAMPLED_KEYS: usize = 1024;
+
+/// Offloads values on the thread that loads them.
+pub struct Spill<'l> {
+    keyspace: &'l Keyspace,
+    tiering: &'l dyn Tiering,
+    live: &'l LiveSettings,
+    sampler: Mutex<Sampler>,
+    full_warning: Once,
+}
+
+impl<'l> Spill<'l> {
+    /// Returns `None` without a tier.
+    pub fn new(keyspace: &'l Keyspace, live: &'l LiveSettings) -> Option<Spill<'l>> {
+        let sampler = Mutex::new(Sampler::new(0, false));
+        Some(Spill {
+            keyspace,
+            tiering: keyspace.tiering()?,
+            live,
+            sampler,
+            full_warning: Once::new(),
+        })
+    }
+
+    /// Whether further values belong in the tier.
+    pub fn is_needed(&self) -> bool {
+        self.tiering.free_memory() != FreeMemory::Ample
+    }
+
+    /// Offloads a key, and waits for the disk if necessary. The caller holds no slot.
+    pub fn offload(&self, db: DbIndex, key: &Key<'_>, is_stopped: &dyn Fn() -> bool) {
+        let attempt = || {
+            let mut locked = Locked::from(self.keyspace.lock_blocking(key.slot));
+            let now = UnixMillis(0);
+            let limits = &self.live.data.limits;
+            Db::new(self.keyspace, &mut locked, db, now, ExpiryPolicy::Ignore, limits).offload(key)
+        };
+        let mut outcome = attempt();
+        while is_wait(self.tiering, outcome) && !is_stopped() {
+            std::thread::sleep(DISK_WAIT);
+            outcome = attempt();
+        }
+        if outcome == Err(AppendError::Full) {
+            self.full_warning.call_once(|| {
+                tracing::warn!(
+                    "The tier is full, so the remaining values are loaded into memory regardless of \
+                     maxmemory. Raise tier-size, or free the disk of tier-dir"
+                );
+            });
+        }
+    }
+
+    /// Offloads values that were loaded earlier, once the later keys need their memory.
+    pub fn make_room_for_keys(&self, is_stopped: &dyn Fn() -> bool) {
+        let is_needed =
+            || matches!(self.tiering.free_memory(), FreeMemory::Soon | FreeMemory::None);
+        if !is_needed() || self.tiering.store().is_full() {
+            return;
+        }
+        let sizes = SizeRange::of(self.tiering);
+        let now = clock::unix_now();
+        let mut victims = Vec::new();
+        self.sampler.lock().sample(self.keyspace, now, (SAMPLED_KEYS, true), |handle, key| {
+            if key.can_offload(sizes) {
+                victims.push((handle.db, key.key.to_vec()));
+            }
+        });
+        for (db, key) in victims.into_iter().take_while(|_| is_needed()) {
+            self.offload(db, &self.keyspace.key(&key), is_stopped);
+        }
+    }
+}
+
+/// Whether an attempt will succeed later. Compaction may be freeing the space of the old data set.
+fn is_wait(tiering: &dyn Tiering, outcome: Result<usize, AppendError>) -> bool {
+    match outcome {
+        Err(AppendError::Busy) => true,
+        Err(AppendError::Full) => tiering.free_memory() == FreeMemory::Soon,
+        Ok(_) | Err(AppendError::TooLarge) => false,
+    }
+}
