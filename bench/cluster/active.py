@@ -10,7 +10,7 @@ import time
 
 from bench.cluster.regions import ROUND_TRIP_MS, lag_p99_ms
 from bench.node.cpu import cpu_us
-from support.active import active_regions, drive, settle, wait_merge_version
+from support.active import active_regions, drive, settle
 from support.harness import eventually
 from support.regions import Region, disconnected, two_regions
 from support.wires import distant_sites
@@ -42,10 +42,9 @@ def cost(region: Region, command: str) -> list[float]:
 
 
 def measure_cost(folder: pathlib.Path, rounds: int) -> None:
-    with (active_regions(folder / "active", replicas=1) as (east, west),
+    with (active_regions(folder / "active", replicas=1) as (east, _),
           two_regions(folder / "alone", follow=False, replicas=1) as (alone, _),
           concurrent.futures.ThreadPoolExecutor() as pool):
-        wait_merge_version([east, west])
         for command in ("set", "get"):
             costs = [list(pool.map(cost, (alone, east), [command] * 2)) for _ in range(rounds + 1)][1:]
             for column, name in enumerate(("µs in workers", "µs in all threads", "bytes in the log")):
@@ -55,7 +54,6 @@ def measure_cost(folder: pathlib.Path, rounds: int) -> None:
 
 def measure_idle(folder: pathlib.Path, rounds: int) -> None:
     with active_regions(folder, replicas=1) as (east, west):
-        wait_merge_version([east, west])
         drive(east, [("SET", f"key:{number}", 1) for number in range(100_000)])
         settle(east, west)
         (master,) = east.masters()
@@ -72,7 +70,6 @@ def measure_metadata(folder: pathlib.Path, _rounds: int) -> None:
     loads = {"string": [("SET", f"{number:012}", 1) for number in range(ELEMENTS)],
              "field": [("HSET", f"{number // 10:010}", f"f{number % 10}", 1) for number in range(ELEMENTS)]}
     with active_regions(folder, options=("--maxmemory", "4gb")) as (east, west):
-        wait_merge_version([east, west])
         for name, commands in loads.items():
             with disconnected(east, west):
                 drive(east, commands)

@@ -7,7 +7,7 @@ import time
 import pytest
 
 from scenarios import guarantees
-from support.active import active_regions, settle, wait_merge_version
+from support.active import active_regions, settle
 from support.command_table import Client
 from support.resp import Error
 from support.tier import peak_resident_bytes
@@ -58,7 +58,6 @@ class Cache:
 def test_a_full_cache_serves_while_the_other_region_is_lost(folder):
     options = ("--maxmemory", MAXMEMORY, "--maxmemory-policy", "allkeys-lru")
     with active_regions(folder, (0, 0), options=options) as (east, west):
-        wait_merge_version([east, west])
         node, lost = east.nodes[0], west.nodes[0]
         cache = Cache(node)
         while node.info("stats")["evicted_keys"] < 20_000:

@@ -1,11 +1,9 @@
 """A rolling upgrade under writes, from the binary that OLD names: `make test-upgrade OLD=path`."""
 
-import itertools
 import json
 import os
 import pathlib
 import random
-import re
 import subprocess
 import threading
 
@@ -13,8 +11,7 @@ import pytest
 import redis
 
 from support import certificates, harness, shards
-from support.active import Load, drive, settle, wait_merge_version
-from support.command_table import Client
+from support.active import Load, drive, settle
 from support.encryption import KeyFile, assert_encrypted
 from support.harness import eventually, run_binary
 from support.regions import Region, disconnected, wait_equal
@@ -40,16 +37,6 @@ class Writer(threading.Thread):
                 self.failures.append(error)
 
 
-def old_has(*subcommand):
-    return subprocess.run([os.environ["OLD"], *subcommand, "--help"], capture_output=True).returncode == 0
-
-
-@pytest.fixture(scope="module")
-def is_before_0_3():
-    """Whether the old binary lacks regions, and with them member authentication and version negotiation."""
-    return not old_has("cluster", "follow")
-
-
 def upgrade(process):
     process.stop()
     process.command[0] = str(harness.BINARY)
@@ -61,9 +48,7 @@ def features(cluster):
 
 
 @pytest.mark.parametrize(("sentinels_first", "is_encrypted"), [(True, False), (False, False), (True, True)])
-def test_no_acknowledged_write_is_lost_while_versions_mix(folder, is_before_0_3, sentinels_first, is_encrypted):
-    if is_encrypted and not old_has("cluster", "rekey"):
-        pytest.skip("the old version has no encryption at rest")
+def test_no_acknowledged_write_is_lost_while_versions_mix(folder, sentinels_first, is_encrypted):
     encryption = KeyFile(folder).options if is_encrypted else ()
     options = ["--appendonly", "yes", "--write-acks", "insync", *encryption]
     cluster = harness.Cluster(folder, options=options, sentinel_options=encryption)
@@ -72,8 +57,7 @@ def test_no_acknowledged_write_is_lost_while_versions_mix(folder, is_before_0_3,
         process.command[0] = os.environ["OLD"]
     try:
         cluster.start().create()
-        if not is_before_0_3:
-            eventually(lambda: all(features(cluster)), "the old version's features to be negotiated")
+        eventually(lambda: all(features(cluster)), "the old version's features to be negotiated")
         old_features = set(features(cluster)[0] or ())
         writer = Writer(cluster)
         writer.start()
@@ -114,9 +98,7 @@ class GroupClient:
 
 
 @pytest.mark.parametrize("sentinels_first", [True, False])
-def test_groups_under_the_same_sentinels_each_get_a_copy_of_their_state(folder, is_before_0_3, sentinels_first):
-    if is_before_0_3:
-        pytest.skip("the old version has no version negotiation")
+def test_groups_under_the_same_sentinels_each_get_a_copy_of_their_state(folder, sentinels_first):
     group = harness.Group(folder)
     options = ("--appendonly", "yes", "--write-acks", "insync")
     shop, payroll = ([group.add_node("--shard-name", name, *options) for _ in range(2)] for name in ("shop", "payroll"))
@@ -168,19 +150,17 @@ def test_groups_under_the_same_sentinels_each_get_a_copy_of_their_state(folder, 
 
 
 @pytest.mark.parametrize(("sentinels", "nodes_first"), [(None, True), (passwords("pw"), False), ((), True)])
-def test_a_cluster_with_passwords_is_protected_after_the_last_upgrade(folder, is_before_0_3, sentinels, nodes_first):
+def test_a_cluster_with_passwords_stays_protected(folder, sentinels, nodes_first):
     with Secured(folder, "pw", ("--appendonly", "yes"), sentinels) as cluster:
         for process in cluster.processes:
             process.command[0] = os.environ["OLD"]
         cluster.start().tool("password", "--new-pass", "pw")
         seeds = [redis.cluster.ClusterNode(harness.HOST, node.port) for node in cluster.nodes]
         cluster.client = lambda: redis.RedisCluster(startup_nodes=seeds, password="pw", decode_responses=True)
-        if not is_before_0_3:
-            cluster.wait_enforced()
+        cluster.wait_enforced()
         (writer := Writer(cluster)).start()
         for process in cluster.processes[::-1 if nodes_first else 1]:
-            # A cluster that was protected before stays so throughout.
-            assert {grpc_answers(port) for port in cluster.grpc_ports} == {is_before_0_3}
+            assert not any(map(grpc_answers, cluster.grpc_ports))
             upgrade(process)
             cluster.wait_healthy()
         cluster.wait_enforced().reconnect_replicas()
@@ -194,9 +174,7 @@ def test_a_cluster_with_passwords_is_protected_after_the_last_upgrade(folder, is
 
 
 @pytest.mark.parametrize("follower_first", [True, False])
-def test_regions_replicate_while_versions_mix(folder, is_before_0_3, follower_first):
-    if is_before_0_3:
-        pytest.skip("the old version has no regions")
+def test_regions_replicate_while_versions_mix(folder, follower_first):
     authority = certificates.Authority(pathlib.Path(folder) / "ca")
     east, west = (Region(folder, name, authority, 1, 1, ("--appendonly", "yes"), sentinels=3)
                   for name in ("east", "west"))
@@ -215,75 +193,7 @@ def test_regions_replicate_while_versions_mix(folder, is_before_0_3, follower_fi
         assert west.call("LRANGE", "list:0", 0, -1) == [b"%d" % step for step in range(len(order))]
 
 
-def test_an_upgraded_cluster_is_followed_and_unfollowed(folder, is_before_0_3):
-    if not is_before_0_3:
-        pytest.skip("the old version has regions already")
-    authority = certificates.Authority(pathlib.Path(folder) / "ca")
-    east = Region(folder, "east", authority, 3, 1, ("--appendonly", "yes"), sentinels=3)
-    new = {process: process.command for process in east.nodes + east.sentinels}
-    old = {process: [os.environ["OLD"], *(word for before, word in itertools.pairwise(command)
-                                         if not re.search("--(region|proxy)-", before + word))]
-           for process, command in new.items()}
-
-    def restart(processes, commands):
-        for process in processes:
-            process.stop()
-            process.command = commands[process]
-            process.start()
-            east.wait_healthy()
-
-    def contents():
-        return [east.call("LRANGE", f"list:{number}", 0, -1) for number in range(200)]
-
-    for process in old:
-        process.command = old[process]
-    with east, Region(folder, "west", authority, 2) as west:
-        east.write("list", value="old")
-        Client(east.masters()[0]).check("FT.CREATE", "index", "ON", "JSON", "SCHEMA", "$.text", "AS", "text", "TEXT")
-        east.call("JSON.SET", "document", "$", '{"text":"hello"}')
-        ports = east.gateway.ports
-        east.gateway.ports = ports[:1]
-        for processes in (east.nodes[:-1], east.sentinels):
-            restart(processes, new)
-            assert "pgrade" in west.refusal("follow", "--source", east.source)
-        restart(east.nodes[-1:], new)
-        east.gateway.ports = ports
-        eventually(lambda: west.run("follow", "--source", east.source), "the pairing")
-        east.write("list", value="followed")
-        wait_equal(east, west)
-        assert Client(west.masters()[0]).check("FT.SEARCH", "index", "hello", "NOCONTENT") == [1, b"document"]
-        west.run("unfollow")
-        digests = west.digests()
-        restart(new, new)
-        assert east.digests() == digests and contents() == [[b"old", b"followed"]] * 200
-
-
-def test_join_waits_for_the_last_old_member(folder, is_before_0_3):
-    if is_before_0_3:
-        pytest.skip("the old version has no region-port")
-    if old_has("cluster", "join"):
-        pytest.skip("the old version has active regions")
-    authority = certificates.Authority(pathlib.Path(folder) / "ca")
-    east, west = (Region(folder, name, authority, options=("--appendonly", "yes")) for name in ("east", "west"))
-    members = [(region, process) for region in (west, east) for process in region.nodes + region.sentinels]
-    new = east.nodes[0].command[0]
-    for _, process in members:
-        process.command[0] = os.environ["OLD"]
-    with east, west:
-        east.call("SET", "key", "old")
-        for region, process in members:
-            assert "feature active-active" in west.refusal("join", "--peer", east.source)
-            process.stop()
-            process.command[0] = new
-            process.start()
-            region.wait_healthy()
-        eventually(lambda: west.run("join", "--peer", east.source), "the join")
-        assert west.call("GET", "key") == b"old"
-
-
 def test_active_regions_merge_while_versions_mix(folder):
-    if not old_has("cluster", "join"):
-        pytest.skip("the old version has no active regions")
     authority = certificates.Authority(pathlib.Path(folder) / "ca")
     east, west = (Region(folder, name, authority, replicas=1, options=shards.DURABLE) for name in ("east", "west"))
     # Nodes go first in one region, and the sentinel in the other.
@@ -323,9 +233,6 @@ def test_active_regions_merge_while_versions_mix(folder):
 
 @pytest.mark.parametrize("masters", [0, 2])
 def test_active_regions_upgrade_in_any_order_under_writes(folder, masters):
-    usage = subprocess.run([os.environ["OLD"], "cluster", "join", "--help"], capture_output=True, text=True)
-    if "--if-independent" not in usage.stdout:
-        pytest.skip("the old version does not have merge version 2")
     authority = certificates.Authority(pathlib.Path(folder) / "ca")
     regions = [Region(folder, name, authority, masters, replicas=1, options=shards.DURABLE)
                for name in ("east", "west")]
@@ -345,7 +252,8 @@ def test_active_regions_upgrade_in_any_order_under_writes(folder, masters):
                     upgrade(process)
                     region.wait_healthy()
                 eventually(lambda step=step: all(it.call("GETBIT", "bitmap", step) == 1 for it in regions), "the bit")
-            wait_merge_version(regions)
+            # Release 0.5.0 founds a group at merge version 2, and may not have raised it before its upgrade.
+            eventually(lambda: all(set(it.infos("merge_version")) == {3} for it in regions), "merge version 3")
             with disconnected(east, west):
                 drive(east, [("SETBIT", "bitmap", 100, 1)])
                 drive(west, [("SETBIT", "bitmap", 101, 1)])
@@ -355,30 +263,18 @@ def test_active_regions_upgrade_in_any_order_under_writes(folder, masters):
         assert west.call("BITCOUNT", "bitmap") == len(members) + 2
 
 
-def test_active_regions_enable_new_types_after_the_last_upgrade(folder):
-    usage = subprocess.run([os.environ["OLD"], "cluster", "join", "--help"], capture_output=True, text=True)
-    if usage.returncode != 0 or "--if-independent" in usage.stdout:
-        pytest.skip("the old version does not have merge version 1")
+@pytest.mark.parametrize("old_name", ["east", "west"])
+def test_a_region_joins_one_of_the_other_version(folder, old_name):
     authority = certificates.Authority(pathlib.Path(folder) / "ca")
-    east, west = (Region(folder, name, authority, replicas=1, options=shards.DURABLE) for name in ("east", "west"))
-    members = [(region, process) for region in (west, east) for process in region.nodes + region.sentinels]
-    new = east.nodes[0].command[0]
-    for _, process in members:
+    east, west = (Region(folder, name, authority) for name in ("east", "west"))
+    old = east if old_name == "east" else west
+    for process in old.nodes + old.sentinels:
         process.command[0] = os.environ["OLD"]
     with east, west:
-        subprocess.run([os.environ["OLD"], "cluster", "join", "--cluster", west.nodes[0].address,
-                        "--peer", east.source], check=True)
-        for region, process in members:
-            for writer in (east, west):
-                drive(writer, [("INCR", "counter"), ("HINCRBY", "hash", "field", 1)])
-                assert b"not supported with active-active" in writer.call("RPUSH", "list", 1)
-            process.stop()
-            process.command[0] = new
-            process.start()
-            region.wait_healthy()
-            settle(east, west)
-        for writer in (east, west):
-            drive(writer, [("RPUSH", "list", writer.name)])
+        drive(east, [("RPUSH", "list", "east")])
+        west.run("join", "--peer", east.source)
+        drive(west, [("RPUSH", "list", "west")])
         settle(east, west)
-        assert west.call("LLEN", "list") == 2 and int(west.call("GET", "counter")) == 2 * len(members)
-        assert not any(east.infos("slots_copied") + west.infos("slots_copied"))
+        assert east.call("LRANGE", "list", 0, -1) == [b"east", b"west"]
+        assert set(east.infos("merge_version") + west.infos("merge_version")) == {3}
+        west.run("leave")

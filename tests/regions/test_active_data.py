@@ -8,7 +8,7 @@ import time
 import pytest
 
 from support import harness
-from support.active import active_regions, check_equal, settle, wait_merge_version
+from support.active import active_regions, check_equal, settle
 from support.command_table import DEBUG, Client, rows, scripts, split
 from support.harness import eventually
 from support.regions import disconnected
@@ -78,7 +78,6 @@ CONFLICTS = {
 @pytest.fixture(scope="module")
 def regions(tmp_path_factory):
     with active_regions(tmp_path_factory.mktemp("active"), (0, 0), replicas=1) as pair:
-        wait_merge_version(pair)
         yield pair
 
 

@@ -4,7 +4,7 @@ import time
 
 import pytest
 
-from support.active import active_regions, settle, wait_merge_version
+from support.active import active_regions, settle
 from support.command_table import Client, split
 from support.harness import eventually
 from support.regions import disconnected
@@ -30,7 +30,6 @@ HOLD_KEY = """local function now() local time = redis.call('TIME') return time[1
 @pytest.fixture(scope="module")
 def pair(tmp_path_factory):
     with active_regions(tmp_path_factory.mktemp("expiry"), (0, 0), replicas=1) as regions:
-        wait_merge_version(regions)
         yield regions
 
 

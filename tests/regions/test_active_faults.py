@@ -6,7 +6,7 @@ import shutil
 import time
 
 from support import shards
-from support.active import Load, active_regions, check_equal, drive, problems, settle, wait_merge_version
+from support.active import Load, active_regions, check_equal, drive, problems, settle
 from support.command_table import Client
 from support.harness import eventually
 from support.regions import disconnected, two_regions
@@ -70,7 +70,6 @@ def test_lost_data_returns_and_writes_since_are_kept(folder):
 
 def test_a_key_that_has_expired_only_in_an_old_snapshot_keeps_its_newer_data(folder):
     with active_regions(folder, (0, 0)) as (east, west):
-        wait_merge_version([east, west])
         node = east.nodes[0]
         # The TTLs must outlast the snapshot, also on a busy machine.
         Client(node).pipeline([("HSET", "cart", "book", 1), ("PEXPIRE", "cart", 3000),

@@ -7,7 +7,7 @@ import threading
 
 import pytest
 
-from support.active import active_regions, settle, wait_merge_version
+from support.active import active_regions, settle
 from support.command_table import Client
 from support.harness import eventually
 from support.regions import disconnected
@@ -20,7 +20,6 @@ JOBS = 1500
 @pytest.fixture(scope="module")
 def regions(tmp_path_factory):
     with active_regions(tmp_path_factory.mktemp("order"), (0, 0), replicas=1, options=("--io-threads", 4)) as pair:
-        wait_merge_version(pair)
         yield pair
 
 

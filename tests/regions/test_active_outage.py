@@ -3,7 +3,7 @@
 import signal
 import time
 
-from support.active import active_regions, drive, settle, wait_merge_version
+from support.active import active_regions, drive, settle
 from support.command_table import Client
 from support.harness import eventually
 from support.regions import disconnected, separated
@@ -27,7 +27,6 @@ def flood(region, commands_of):
 def test_deletions_cross_after_their_tombstones_are_pruned(folder):
     options = ("--maxmemory", "40mb", "--appendonly", "yes", "--appendfsync", "no")
     with active_regions(folder, (0, 0), replicas=1, options=options) as (east, west):
-        wait_merge_version([east, west])
         drive(east, [("MSET", "deleted", 1, "contested", 1), ("HSET", "hash", "deleted", 1, "kept", 1),
                      ("RPUSH", "queue", "popped", "kept"), ("SADD", "online", "kept")])
         logouts = ["logout", "logout:reused", "logout:expired", "logout:emptied"]
@@ -65,7 +64,6 @@ def test_deletions_after_a_restart_from_an_old_snapshot_hold_or_are_refused(fold
     options = ("--maxmemory", "32mb", "--maxmemory-policy", "allkeys-lru")
     with active_regions(folder, (0, 0), options=options) as regions:
         east, west = regions
-        wait_merge_version(regions)
         node = east.nodes[0]
         drive(east, [("SET", f"page:{number}", "x" * 10_000) for number in range(1500)] + [("SADD", "set", "kept")])
         node.call("SAVE")
@@ -96,7 +94,6 @@ def test_a_cache_serves_while_one_of_three_regions_is_lost(folder):
     options = ("--maxmemory", "32mb", "--maxmemory-policy", "allkeys-lru")
     with active_regions(folder, (0, 0, 0), options=options) as regions:
         east, west, north = regions
-        wait_merge_version(regions)
         drive(east, [("SET", "deleted", 1)])
         settle(*regions)
         with separated((east, north), (west, north)):
@@ -119,7 +116,6 @@ def test_a_cache_serves_while_one_of_three_regions_is_lost(folder):
 def test_a_survivor_that_has_restarted_frees_its_expired_keys(folder):
     # With a higher limit, the allowance would grow.
     with active_regions(folder, (0, 0), options=("--maxmemory", "128mb")) as (east, west):
-        wait_merge_version([east, west])
         node = east.nodes[0]
         with disconnected(east, west):
             node.call("SAVE")
@@ -135,7 +131,6 @@ def test_a_survivor_that_has_restarted_frees_its_expired_keys(folder):
 def test_two_caches_that_have_filled_apart_keep_the_newest_keys(folder):
     options = ("--maxmemory", "40mb", "--maxmemory-policy", "allkeys-lru")
     with active_regions(folder, (0, 0), options=options) as regions:
-        wait_merge_version(regions)
         with disconnected(*regions):
             for age in ("old", "new"):
                 for region in regions:

@@ -30,11 +30,6 @@ def active_regions(folder, masters=(1, 1), sites=(None,) * 5, join=True, **layou
         yield regions
 
 
-def wait_merge_version(regions):
-    """Waits until a new group has found out that all its nodes have the current merge version."""
-    eventually(lambda: all(set(region.infos("merge_version")) == {3} for region in regions), "merge version 3")
-
-
 def problems(region):
     return [master["error"] for master in region.status()["active"]["masters"] if master["error"]]
 

@@ -13,26 +13,26 @@ pub use self::expiry::ExpiredData;
 pub use self::store::KeyspaceStore;
 use crate::CmdError;
 
-/// The versions of active-active replication that can merge a write or a value.
+/// Whether active-active replication can merge a write or a value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Merge {
-    /// None.
+    /// An active region refuses it.
     Never,
-    /// All of them.
+    /// An active region accepts it.
     Always,
-    /// Version 2, once every region has it.
-    SinceV2,
 }
 
 impl Merge {
     /// For a whole value.
     pub fn of(value: ValueRef<'_>) -> Merge {
         match value {
-            _ if value.next_member_expiry().is_some() => Merge::SinceV2,
-            ValueRef::String(_) | ValueRef::Hash(_) | ValueRef::Set(_) | ValueRef::ZSet(_) => {
-                Merge::Always
-            }
-            ValueRef::List(_) | ValueRef::Stream(_) | ValueRef::Json(_) => Merge::SinceV2,
+            ValueRef::String(_)
+            | ValueRef::Hash(_)
+            | ValueRef::Set(_)
+            | ValueRef::ZSet(_)
+            | ValueRef::List(_)
+            | ValueRef::Stream(_)
+            | ValueRef::Json(_) => Merge::Always,
             _ => Merge::Never,
         }
     }
@@ -41,14 +41,11 @@ impl Merge {
     ///
     /// # Errors
     ///
-    /// If not all regions can merge it.
-    pub fn check(self, has_v2: bool, what: impl FnOnce() -> String) -> Result<(), CmdError> {
+    /// If it cannot be merged.
+    pub fn check(self, what: impl FnOnce() -> String) -> Result<(), CmdError> {
         match self {
             Merge::Never => Err(unmergeable_error(&what())),
-            Merge::SinceV2 if !has_v2 => Err(CmdError::Other(
-                format!("{} until all regions are upgraded", unmergeable_error(&what())).into(),
-            )),
-            Merge::Always | Merge::SinceV2 => Ok(()),
+            Merge::Always => Ok(()),
         }
     }
 }

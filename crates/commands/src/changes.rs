@@ -30,8 +30,6 @@ pub struct Changes {
     /// The call's database, if changes are tracked.
     db: Option<DbIndex>,
     region: Option<RegionId>,
-    /// See [`Merge::SinceV2`].
-    has_v2: bool,
     list: Vec<KeyChange>,
     /// See [`Changes::was_absent`].
     absent: BTreeSet<KeyName>,
@@ -39,10 +37,9 @@ pub struct Changes {
 
 impl Changes {
     /// Starts tracking a call in this database and region.
-    pub fn start(&mut self, db: DbIndex, region: RegionId, has_v2: bool) {
+    pub fn start(&mut self, db: DbIndex, region: RegionId) {
         self.db = Some(db);
         self.region = Some(region);
-        self.has_v2 = has_v2;
     }
 
     /// Reports that a key did not exist before the call, so that a change to it creates it.
@@ -79,13 +76,13 @@ impl Changes {
         self.region
     }
 
-    /// In an active region, refuses what `what` names unless all regions can merge it.
+    /// In an active region, refuses what `what` names unless it can be merged.
     pub(crate) fn check(
         &self,
         merge: Merge,
         what: impl FnOnce() -> String,
     ) -> Result<(), CmdError> {
-        if self.are_tracked() { merge.check(self.has_v2, what) } else { Ok(()) }
+        if self.are_tracked() { merge.check(what) } else { Ok(()) }
     }
 
     /// Forgets changes that were made only to a copy.

@@ -45,7 +45,7 @@ const fn row(name: &'static str, since: &'static str, arity: u16, flags: Flags) 
         flags,
         complexity,
         group: Group::Hash,
-        merge: Merge::SinceV2,
+        merge: Merge::Always,
         ..Command::BLANK
     }
 }

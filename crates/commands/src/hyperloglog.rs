@@ -27,7 +27,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         args: &[Arg::key("key"), Arg::string("element").optional().multiple()],
         summary: "Adds elements to a HyperLogLog and returns whether it changed.",
         complexity: "O(1) for each element.",
-        merge: Merge::SinceV2,
+        merge: Merge::Always,
         run: Run::Data(pfadd),
         script: "> PFADD h a b c\n1\n> PFADD h a\n0\n> PFADD new\n1\n> PFCOUNT h new\n3\n\
             > SET s x\nOK\n> PFADD s a\n\
@@ -52,7 +52,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         args: &[Arg::key("destkey"), Arg::key("sourcekey").key_spec(1).optional().multiple()],
         summary: "Merges several HyperLogLogs into one.",
         complexity: "O(N) with the number of keys.",
-        merge: Merge::SinceV2,
+        merge: Merge::Always,
         run: Run::Data(pfmerge),
         script: "> PFADD a 1 2 3\n1\n> PFADD b 3 4\n1\n> PFMERGE c a b\nOK\n> PFCOUNT c\n4\n",
         ..row("pfmerge", Arity::AtLeast(2), Flags::WRITE.union(Flags::DENYOOM))

@@ -67,7 +67,7 @@ const fn json_command(
         flags,
         group,
         complexity,
-        merge: Merge::SinceV2,
+        merge: Merge::Always,
         since: "1.0.0",
         run,
         ..Command::BLANK

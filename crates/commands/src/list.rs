@@ -26,7 +26,7 @@ const SIDES: &[Arg] = &[Arg::word("left", "LEFT"), Arg::word("right", "RIGHT")];
 const VARIADIC_HISTORY: &[(&str, &str)] = &[("2.4.0", "Several elements.")];
 
 const fn list_command(name: &'static str, arity: Arity, flags: Flags) -> Command {
-    Command { name, arity, flags, group: Group::List, merge: Merge::SinceV2, ..Command::BLANK }
+    Command { name, arity, flags, group: Group::List, merge: Merge::Always, ..Command::BLANK }
 }
 
 /// Command table entries.

@@ -182,9 +182,6 @@ impl<'a> Options<'a> {
 
 fn sort(call: &mut Call<'_>) -> Result<(), CmdError> {
     let options = Options::parse(call.argv, true)?;
-    if options.store.is_some() {
-        call.effects.elements.check(Merge::SinceV2, || "SORT with STORE".to_owned())?;
-    }
     sort_by(call, &options)
 }
 

@@ -275,12 +275,8 @@ impl Clock {
         Version { time: now.max(Timestamp(last.0.saturating_add(1))), region }
     }
 
-    /// Rule 11: keys that expired before this time may be deleted in the background. No region can
-    /// still have an extension of their TTL on its way.
+    /// The time up to which every region has been heard.
     pub fn expiry_horizon(&self, regions: &RegionSet) -> UnixMillis {
-        if planted(Plant::ExpiresByOwnClock) {
-            return UnixMillis(i64::MAX);
-        }
         self.progress.heard.earliest(regions).millis()
     }
 

@@ -54,20 +54,20 @@ enum Item<K> {
     Plain(Name, ByteBuf),
     /// The deliveries of a consumer group that is among the elements.
     Cursor(ByteBuf, Cursor),
-    /// Since merge version 3: the key's definite deletions, unless all are.
+    /// The key's definite deletions, unless all are.
     Definite(Vector),
-    /// Since merge version 3: the mark of an expiry time that precedes this item.
+    /// The mark of an expiry time that precedes this item.
     Mark(Name, Vector),
-    /// Since merge version 3: the string without its value, which the receiver has or does not need.
+    /// The string without its value, which the receiver has or does not need.
     BareString(Element),
-    /// Since merge version 3: what the value of the preceding string lacks at its start.
+    /// What the value of the preceding string lacks at its start.
     Prefix(Prefix),
-    /// Since merge version 3, and before any key: all keys follow whole, because the source has pruned
+    /// Before any key: all keys follow whole, because the source has pruned
     /// tombstones up to these versions.
     Pruned(Vector),
-    /// Since merge version 3: the first item of a delta that has an [`Item::Prefix`].
+    /// The first item of a delta that has an [`Item::Prefix`].
     HasPrefixes,
-    /// Since merge version 3: the use of a key that was not written just now.
+    /// The use of a key that was not written just now.
     Access(Access),
 }
 
@@ -384,7 +384,7 @@ impl SlotState {
         let mut members = BTreeMap::from_iter(records.iter().filter_map(|record| record.member()));
         self.add_partners(store, key, &head, &mut members);
         delta.push(&Item::Key(key, Vector::default(), store.count(key, members.len() + 1)));
-        self.push_access(delta, store, key, records[0].changed(), sent);
+        self.push_access(delta, store, key, records[0].changed());
         let has_one_writer = head.changed().versions().count() == 1;
         let Head { mut string, expiry, .. } = head;
         // Rule 10 needs the expiry time, whether or not it has changed.
@@ -414,20 +414,10 @@ impl SlotState {
 
     /// After an outage, each region would otherwise take the other's keys for the newest, and evict its
     /// own. Since evictions cross, none would remain.
-    fn push_access(
-        &self,
-        delta: &mut Delta,
-        store: &View<'_>,
-        key: &KeyName,
-        changed: Vector,
-        sent: &SentStrings,
-    ) {
+    fn push_access(&self, delta: &mut Delta, store: &View<'_>, key: &KeyName, changed: Vector) {
         let now = self.clock.progress.heard[self.clock.identity.region];
         let is_late = now.millis().0 - changed.latest().millis().0 > LATE_MS;
-        if sent.is_enabled
-            && is_late
-            && let Some(access) = store.access(key)
-        {
+        if is_late && let Some(access) = store.access(key) {
             delta.push(&Item::Access(access));
         }
     }
@@ -444,7 +434,7 @@ impl SlotState {
         let (head, members) = self.table().key(key);
         let mut members = BTreeMap::from_iter(members);
         delta.push(&Item::Key(key, head.cleared, store.count(key, usize::MAX)));
-        self.push_access(delta, store, key, head.changed(), sent);
+        self.push_access(delta, store, key, head.changed());
         if head.definite != head.cleared {
             delta.push(&Item::Definite(head.definite));
         }
@@ -460,8 +450,7 @@ impl SlotState {
         delta.push_cursors(store, key, |_| true);
         for (name, element) in &members {
             // A hash of counters that is deleted again and again would send all its tombstones each time.
-            let is_needless = sent.is_enabled
-                && element.is_reset_counter()
+            let is_needless = element.is_reset_counter()
                 && known.includes(&element.changed)
                 && name.partner().is_none_or(|expiry| !members.contains_key(&expiry));
             if !is_needless {

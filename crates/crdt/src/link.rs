@@ -138,11 +138,6 @@ impl Sender {
         }
     }
 
-    /// Lets deltas use the shorter forms of merge version 3, once all regions have that.
-    pub fn enable_v3(&mut self) {
-        self.sent.is_enabled = true;
-    }
-
     /// Handles a subscription. The batch must have been taken.
     pub fn subscribe(
         &mut self,

@@ -29,8 +29,6 @@ use crate::tentative::Deletions;
 pub struct MergeOptions {
     /// The time for the merge's own writes.
     pub now: Timestamp,
-    /// Whether all regions have merge version 3.
-    pub has_v3: bool,
     /// The size of the largest key that the caller has time to restore, in elements.
     pub restored_len_max: usize,
 }
@@ -446,9 +444,6 @@ impl SlotState {
 
         if has_own_expired {
             own.cleared.insert(out.new_write());
-            if !out.options.has_v3 {
-                own.definite.insert(out.version);
-            }
             own.remove_all(out.version);
         }
 
@@ -499,9 +494,7 @@ impl SlotState {
             let own = own.expiry().filter(|_| has_own_data);
             own.max(other.expiry().filter(|_| draft.has_data_of(&other, version)))
         });
-        if out.options.has_v3 {
-            draft.bound_expiry(&own, &other, sides, out);
-        }
+        draft.bound_expiry(&own, &other, sides, out);
         deletions.keep_marks(&mut draft);
         draft.commit(out);
     }

@@ -57,7 +57,7 @@ pub enum Kind {
     HashExpiry,
     /// A consumer group's acknowledgement of an entry. It only ever has a tombstone.
     Acknowledgement,
-    /// Since merge version 3: some bits of a string. Its record has its value.
+    /// Some bits of a string. Its record has its value.
     Patch,
 }
 

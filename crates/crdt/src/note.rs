@@ -19,7 +19,7 @@ use crate::{Error, encode};
 /// The start of an encoded note. The format's version follows.
 pub const NOTE_PREFIX: &[u8] = b"crdt";
 const FORMAT_VERSION: u8 = 1;
-/// An update as a [`ShortUpdate`]. It needs merge version 3.
+/// An update as a [`ShortUpdate`].
 const SHORT_FORMAT_VERSION: u8 = 2;
 const USUAL_BYTES_MAX: usize = 224;
 /// The size at which the records of an update continue in another note.
@@ -54,10 +54,10 @@ pub enum Note {
     Forget(SlotRanges),
     /// Changes the positions of a list's elements.
     List(Slot, KeyName, Vec<Splice>),
-    /// Since merge version 3: drops tombstones. Each node finds them by itself, since it changes no
+    /// Drops tombstones. Each node finds them by itself, since it changes no
     /// result which of them go.
     Prune(SlotRanges, Pruning),
-    /// Since merge version 3: the slot lacks tombstones up to these versions.
+    /// The slot lacks tombstones up to these versions.
     Pruned(Slot, Vector),
 }
 
@@ -90,7 +90,7 @@ impl Note {
         bytes
     }
 
-    /// Like [`Note::encode`], for nodes that all have merge version 3.
+    /// Like [`Note::encode`], but an update takes fewer bytes.
     pub fn encode_short(&self) -> Vec<u8> {
         let Note::Update { slot, vector, stable, records } = self else { return self.encode() };
         // The stable timestamp matters only for what a record has kept from earlier writes.

@@ -44,8 +44,6 @@ plants! {
     SumsInRegionOrder,
     /// Rule 10: data that survives a deletion has no TTL.
     LosesTtl,
-    /// Rule 11: background expiry does not wait for other regions.
-    ExpiresByOwnClock,
     /// Rule 12: a shard that has lost data goes on with deltas.
     ResumesAfterLoss,
     /// Rule 12: only the loss of the region's own writes counts.

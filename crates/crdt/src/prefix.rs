@@ -62,8 +62,6 @@ impl Sent {
 /// harmless, since the receiver checks the result.
 #[derive(Default)]
 pub(crate) struct SentStrings {
-    /// Whether the receiver has merge version 3.
-    pub(crate) is_enabled: bool,
     /// The subscription of the slot whose delta is being built.
     pub(crate) serial: u64,
     last: BTreeMap<u64, Sent>,
@@ -79,7 +77,7 @@ impl SentStrings {
 
     /// Remembers a string that is about to be sent. Returns the one before it.
     fn replace(&mut self, key: &KeyName, value: &[u8]) -> Option<Sent> {
-        let is_long = self.is_enabled && value.len() >= LEN_MIN;
+        let is_long = value.len() >= LEN_MIN;
         if !is_long && self.last.is_empty() {
             return None;
         }

@@ -45,7 +45,7 @@ pub enum Change {
     Assigned(Name, Precedence),
     /// An element was incremented. The second field is its previous value.
     Incremented(Name, Option<Vec<u8>>),
-    /// Some bits of a string were set. Only regions with merge version 3 may get this.
+    /// Some bits of a string were set.
     Patched {
         /// Their offsets.
         bits: Range<u64>,
@@ -81,16 +81,6 @@ impl Change {
     pub const EXPIRY: Change = Change::Assigned(Name::EXPIRY, Precedence::Latest);
     /// The key's last field or member was removed, so that it has lost its TTL too.
     pub const EMPTIED: Change = Change::Removed(Name::EXPIRY);
-
-    /// The same without a tentative deletion, for regions before merge version 3.
-    #[must_use]
-    pub fn into_definite(self) -> Change {
-        match self {
-            Change::Expired | Change::Evicted => Change::Deleted,
-            Change::MemberExpired(name) => Change::Removed(name),
-            other => other,
-        }
-    }
 }
 
 /// Records changes that the store already has.

@@ -209,7 +209,7 @@ fn leave<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
     })
 }
 
-/// An active region has no primary or follower, which is all that older tools ask about.
+/// An active region has no primary or follower, which tools read from the same reply.
 fn active_json(status: &ActiveStatus) -> serde_json::Result<Vec<u8>> {
     serde_json::to_vec(&serde_json::json!({"region": null, "masters": [], "active": status}))
 }

@@ -6,6 +6,7 @@ use anyhow::ensure;
 use slotward_encryption::{Policy, key_store};
 use slotward_engine::Node;
 
+use super::active::version;
 use super::dial;
 use super::protocol::{Hello, Request};
 
@@ -18,9 +19,8 @@ pub(super) fn info() -> String {
 /// Compares this node with a master of the region that it is about to follow or join. The other
 /// nodes of each region were compared with their own when they joined it.
 pub(super) async fn check_peer(node: &Arc<Node>, addresses: &[String]) -> anyhow::Result<()> {
-    // A connection of its own, since version 0.4 closes it after a request that it does not know.
     let mut connection = dial::any(node, addresses, Hello { target: None, from: None }).await?;
-    let Ok(info) = connection.call::<String>(&Request::Encryption).await else { return Ok(()) };
+    let info = connection.call::<String>(&Request::Encryption).await.map_err(version::explain)?;
     let (own, peer) = (key_store().keys().policy(), Policy::from_info(&info));
     ensure!(
         (own, peer) != (Policy::Plaintext, Policy::Required),

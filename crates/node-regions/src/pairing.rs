@@ -310,8 +310,8 @@ pub(crate) async fn follow(
     primary.peer_addresses = announced_addresses(&own);
     follower.peer_addresses = announced_addresses(&sources);
     follower.seeds = options.sources;
-    // Older sentinels refuse the entry. Find that out with an entry that changes nothing, before
-    // the source is paired.
+    // The sentinels may be unable to commit. Find that out with an entry that changes nothing,
+    // before the source is paired.
     update(node, by.clone(), Ok).await?;
     // No transaction spans the two logs. The source goes first, because a primary without a
     // follower still accepts writes, whereas a follower without a primary would be left read-only.

@@ -3,7 +3,6 @@
 
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
-use slotward_regions::active::PairMembership;
 use slotward_regions::{Backfill, Checkpoint, Lineages, Region};
 use slotward_topology::{SharedStateKind, SlotRanges};
 use slotward_types::{Millis, NodeId, ReplId, ReplOffset};
@@ -56,8 +55,8 @@ pub(super) enum Request {
     Verify(ByteBuf),
     /// See [`ActiveRequest`].
     Active(ActiveRequest),
-    /// [`Request::Attach`] for a link, in merge version 1.
-    AttachV1(PairMembership),
+    /// The place of a request that no release sends.
+    Retired,
     /// Dedicates the connection of an active region to one purpose. `()`, then its messages.
     Attach(Envelope, Purpose),
     /// The keys in the node's `INFO encryption`, as a `String`.
@@ -128,6 +127,6 @@ pub(super) struct SourceMaster {
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct CopyHeader {
     pub(super) lineages: Lineages,
-    /// The memory that the slots take at the source. Version 0.3 sends the size of the parts.
+    /// The memory that the slots take at the source.
     pub(super) bytes: u64,
 }

@@ -188,7 +188,7 @@ async fn handle_requests(
                 Err(error)
             }
             Request::Active(request) => active::reply(node, connection, request).await,
-            Request::AttachV1(from) => return Ok((from.into(), Purpose::Link)),
+            Request::Retired => Err(slotward_regions::active::TooOld.into()),
             Request::Attach(envelope, purpose) => return Ok((envelope, purpose)),
             Request::Copy(follower, slots) => {
                 let sent = copy::send(Master::new(node)?, connection, &follower, &slots).await;

@@ -46,15 +46,13 @@ use serde::{Deserialize, Serialize};
 use slotward_topology::{Features, NodeKind, Topology};
 use slotward_types::{NodeId, UnixMillis};
 
-use crate::active::{Membership, PairMembership};
+use crate::active::Membership;
 use crate::plant::{Plant, planted};
 use crate::positions::Checkpoint;
 
 const FORMAT_VERSION: u8 = 1;
-/// The version of a payload with active regions, which follow the pairs.
-const FORMAT_VERSION_ACTIVE: u8 = 2;
-/// The same, once any of them has merge version 2.
-const FORMAT_VERSION_ACTIVE_V2: u8 = 3;
+/// The version of a payload with active regions, which follow the pairs. No release has written 2.
+const FORMAT_VERSION_ACTIVE: u8 = 3;
 
 /// A region's role.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -368,8 +366,7 @@ impl Regions {
     /// The feature without which a payload cannot be read.
     pub fn needed_feature(payload: &[u8]) -> Features {
         match payload.first() {
-            Some(&FORMAT_VERSION_ACTIVE) => Features::ACTIVE_ACTIVE,
-            Some(&FORMAT_VERSION_ACTIVE_V2) => Features::ACTIVE_ACTIVE_V2,
+            Some(&FORMAT_VERSION_ACTIVE) => Features::ACTIVE_ACTIVE_V2,
             _ => Features::REGIONS,
         }
     }
@@ -378,12 +375,7 @@ impl Regions {
     pub fn decode(payload: &[u8]) -> Option<Regions> {
         let (pairs, active) = match payload {
             [FORMAT_VERSION, rest @ ..] => (postcard::from_bytes(rest).ok()?, BTreeMap::new()),
-            [FORMAT_VERSION_ACTIVE, rest @ ..] => {
-                let (pairs, active): (_, Vec<(NodeKind, PairMembership)>) =
-                    postcard::from_bytes(rest).ok()?;
-                (pairs, active.into_iter().map(|(kind, own)| (kind, own.into())).collect())
-            }
-            [FORMAT_VERSION_ACTIVE_V2, rest @ ..] => postcard::from_bytes(rest).ok()?,
+            [FORMAT_VERSION_ACTIVE, rest @ ..] => postcard::from_bytes(rest).ok()?,
             _ => return None,
         };
         Some(Regions { pairs, active })
@@ -393,11 +385,8 @@ impl Regions {
     pub fn encode(&self) -> Vec<u8> {
         let payload = if self.active.is_empty() {
             postcard::to_vec(&(FORMAT_VERSION, &self.pairs))
-        } else if self.active.values().any(Membership::has_v2) {
-            postcard::to_vec(&(FORMAT_VERSION_ACTIVE_V2, &self.pairs, &self.active))
         } else {
-            let active = self.active.iter().map(|(kind, own)| (kind, PairMembership::from(own)));
-            postcard::to_vec(&(FORMAT_VERSION_ACTIVE, &self.pairs, Vec::from_iter(active)))
+            postcard::to_vec(&(FORMAT_VERSION_ACTIVE, &self.pairs, &self.active))
         };
         payload.expect("regions are serializable")
     }

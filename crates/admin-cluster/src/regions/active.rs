@@ -212,11 +212,8 @@ fn render_region(status: &ActiveStatus) -> String {
         .map(|lag| format!("Lag behind {}: {}", lag.name.escape_debug(), render::lag(lag.lag_ms)));
     let closing =
         region.closing().map(|it| format!("Region {} is being removed.", it.name.escape_debug()));
-    let version = (!region.has_v2())
-        .then(|| "Some types are refused until all regions are upgraded.".to_owned());
     let problems = lags
         .chain(closing)
-        .chain(version)
         .chain(problems(status))
         .map(|line| terminal::wrap(&line, "  ", terminal::width()));
     Vec::from_iter([heading, table.trim_fmt()].into_iter().chain(problems)).join("\n")

@@ -48,7 +48,7 @@ const fn getter(name: &'static str, group: Group) -> Command {
 const fn setter(name: &'static str, group: Group) -> Command {
     Command {
         arity: Arity::AtLeast(6),
-        merge: Merge::SinceV2,
+        merge: Merge::Always,
         flags: WRITE.union(Flags::SETS_MEMBER_TTLS),
         keys: const { &[KeySpec::at(1, Access::CHANGE)] },
         ..getter(name, group)

@@ -55,7 +55,7 @@ const fn stream_command(
         name,
         arity,
         flags,
-        merge: Merge::SinceV2,
+        merge: Merge::Always,
         group: Group::Stream,
         run: Run::Data(run),
         ..Command::BLANK

@@ -58,7 +58,7 @@ impl ExecutionContext<'_> {
         let registry = self.node.commands.registry();
         let name = || registry.full_name(request.id).replace('|', " ").to_uppercase();
         let command = registry.command(request.id);
-        command.merge.check(self.admission.has_merge_v2, name)?;
+        command.merge.check(name)?;
         // What has begun to write must finish.
         let may_refuse = match origin {
             Origin::InTransaction | Origin::Unblocked => false,
@@ -102,7 +102,7 @@ impl ExecutionContext<'_> {
         let admission = self.admission;
         let is_recorded = admission.records_changes && request.writes();
         if is_recorded {
-            self.effects.elements.start(self.caller.db, admission.region, admission.has_merge_v2);
+            self.effects.elements.start(self.caller.db, admission.region);
             if admission.is_cut_off {
                 self.find_absent_keys(request, locked);
             }
@@ -170,11 +170,6 @@ impl ExecutionContext<'_> {
         if changes.is_empty() && expired.is_empty() {
             return;
         }
-        for it in &mut changes {
-            if matches!(it.change, Change::Patched { .. }) && !node.regions.active.has_v3() {
-                it.change = Change::EDITED;
-            }
-        }
         // Even a write that has left all values as they were is logged. A note must not stand
         // alone in a transaction, since slot moves go by the keys of commands.
         let has_written = !changes.is_empty() || self.effects.changes() > 0;
@@ -192,7 +187,7 @@ impl ExecutionContext<'_> {
         for in_slot in changes.chunk_by(|change, next| change.slot == next.slot) {
             let changes = in_slot.iter().map(|it| (&it.key, &it.change));
             for note in node.record_changes(in_slot[0].slot, &store, changes, now) {
-                self.effects.propagate(attachment_command(&node.regions.active.encode(&note)));
+                self.effects.propagate(attachment_command(&note.encode_short()));
             }
         }
     }

@@ -398,8 +398,7 @@ pub(crate) fn reclaim_expired(
     time_limit: Option<Duration>,
 ) -> ReclaimOutcome {
     let node = &worker.node;
-    let is_urgent = node.expires_early_for_memory(live.eviction_policy.is_some());
-    let now = if is_urgent { clock::unix_now() } else { node.expiry_time() };
+    let now = clock::unix_now();
     if !node.housekeeping.expiry.is_active.load(Ordering::Relaxed)
         || worker.nothing_due_at.get() == now
         || !node.keyspace.may_have_due_slots(now)
@@ -415,7 +414,7 @@ pub(crate) fn reclaim_expired(
             is_contended |= held.is_none();
             let removed = held.and_then(|guard| {
                 let mut reaper = Reaper::new(node, live, now);
-                reaper.is_urgent = is_urgent;
+                reaper.is_urgent = true;
                 reaper.expire(guard, KEYS_PER_LOCK)
             });
             if removed.is_none() {

@@ -153,22 +153,14 @@ impl Node {
     }
 
     /// Records removals that no data command has made. Returns the commands to log with them.
-    pub fn record_removal(
-        &self,
-        db: DbIndex,
-        key: &[u8],
-        mut changes: Vec<Change>,
-    ) -> Vec<OwnedArgs> {
+    pub fn record_removal(&self, db: DbIndex, key: &[u8], changes: Vec<Change>) -> Vec<OwnedArgs> {
         if !self.is_active_region() {
             return Vec::new();
-        }
-        if !self.regions.active.has_v3() {
-            changes = changes.into_iter().map(Change::into_definite).collect();
         }
         let name = KeyName { db: db.0, name: key.to_vec() };
         let changes = changes.iter().map(|change| (&name, change));
         let notes = self.record_changes(slot_of(key), &EmptyStore, changes, clock::unix_now());
-        let encoded = notes.iter().map(|note| self.regions.active.encode(note));
+        let encoded = notes.iter().map(Note::encode_short);
         encoded.map(|note| attachment_command(&note).into_iter().collect()).collect()
     }
 
@@ -254,25 +246,13 @@ impl Node {
         now.min(UnixMillis(self.regions.active.expiry_horizon.load(Ordering::Relaxed)))
     }
 
-    /// Whether a node above `maxmemory` deletes all expired keys, whatever [`Node::may_expire_in`]
-    /// says. Before merge version 3 that is definite, so it needs a reason: a cache would evict live
-    /// keys for them, and a stopped slot would wait for heartbeats until they are gone.
-    pub(crate) fn expires_early_for_memory(&self, may_evict: bool) -> bool {
-        let active = &self.regions.active;
-        !self.is_active_region() || may_evict || active.has_v3() || active.status.lock().stopped > 0
-    }
-
-    /// Whether a slot's keys are deleted in the background up to this time. Before merge version 3, that
-    /// is definite, so rule 11 applies.
+    /// Whether a slot's keys are deleted in the background up to this time.
     pub(crate) fn may_expire_in(&self, slot: Slot, time: UnixMillis) -> bool {
         let active = &self.regions.active;
         if !self.is_active_region() {
             return true;
         }
         let Some(clock) = active.metadata().clock(slot) else { return false };
-        if !active.has_v3() {
-            return clock.is_confirmed() && clock.expiry_horizon(&active.counted()) >= time;
-        }
         clock.resumed_at().is_none_or(|at| time.0 - at.0 > UNCONFIRMED_EXPIRY_DELAY_MS)
             || active.metadata_bytes() > self.metadata_allowance() / 2
     }
@@ -299,7 +279,7 @@ impl Node {
     ) -> bool {
         let active = &self.regions.active;
         let held = active.metadata().held_bytes();
-        if held <= METADATA_BYTES_MIN - METADATA_BYTES_MIN / RESERVE_DIVISOR || !active.has_v3() {
+        if held <= METADATA_BYTES_MIN - METADATA_BYTES_MIN / RESERVE_DIVISOR {
             return false;
         }
         // They may also take the place of data, except in a cache, which would evict for them.
@@ -313,19 +293,11 @@ impl Node {
         held + reserve > allowance + spare
     }
 
-    /// Whether writes must be refused because eviction cannot make room for more metadata. Before merge
-    /// version 3, it never can.
+    /// Whether writes must be refused because eviction cannot make room for more metadata.
     pub(crate) fn has_too_much_metadata(&self, live: &LiveSettings) -> bool {
-        let active = &self.regions.active;
-        if live.maxmemory == 0 {
-            return false;
-        }
-        if active.displacing_bytes() > 0 {
-            return live.eviction_policy.is_none() && self.memory_counted() > live.maxmemory;
-        }
-        active.metadata_bytes() > self.metadata_allowance()
-            && !active.has_v3()
-            && self.memory_counted() + active.uncounted_bytes() > live.maxmemory
-            && self.is_cut_off()
+        live.maxmemory > 0
+            && live.eviction_policy.is_none()
+            && self.regions.active.displacing_bytes() > 0
+            && self.memory_counted() > live.maxmemory
     }
 }

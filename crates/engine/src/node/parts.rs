@@ -15,7 +15,7 @@ use slotward_clients::secret_record::SecretRecord;
 use slotward_config::{Config, Settings};
 use slotward_runtime::lazy_free::LazyFree;
 use slotward_runtime::pressure::Pressure;
-use slotward_topology::{Features, Health, SlotMap};
+use slotward_topology::{Health, SlotMap};
 use tokio::runtime::Handle;
 
 use super::{Rebind, SentinelFiles};
@@ -87,8 +87,6 @@ pub struct ClusterState {
     pub control: Box<dyn ControlPlane>,
     /// The health of all nodes, as last reported by the sentinels.
     pub health: ArcSwap<Health>,
-    /// The features that all sentinels support.
-    pub sentinel_features: Mutex<Features>,
     /// How to reach the other members.
     pub directory: Arc<Directory>,
     /// Whether the sentinels know this run of the process. Until then, it has no role.
@@ -114,7 +112,6 @@ impl ClusterState {
             moves: Moves::default(),
             control,
             health: ArcSwap::default(),
-            sentinel_features: Mutex::default(),
             directory: Arc::default(),
             is_registered: AtomicBool::new(false),
             needs_operator: AtomicBool::new(false),

@@ -39,9 +39,8 @@ pub struct Admission {
     gate: Gate,
     /// Whether writes are recorded for another active region.
     pub(crate) records_changes: bool,
-    /// If so, this region's ID, and whether all regions have merge version 2.
+    /// If so, this region's ID.
     pub region: RegionId,
-    pub(crate) has_merge_v2: bool,
     /// Whether that leaves no room for commands that allocate.
     has_too_much_metadata: bool,
     /// Whether the other regions have not acknowledged any changes for a while.
@@ -159,10 +158,9 @@ impl Admission {
         Admission {
             records_changes,
             region: membership.map_or(RegionId::FOUNDER, |own| own.id),
-            has_merge_v2: membership.is_some_and(|own| own.has_v2()),
             has_too_much_metadata: records_changes && node.has_too_much_metadata(&live),
             is_cut_off: records_changes && node.is_cut_off(),
-            reports_reads: membership.is_some_and(|own| own.has_v3())
+            reports_reads: membership.is_some()
                 && live.eviction_policy.is_some_and(Policy::depends_on_reads),
             role,
             now: clock::unix_now(),

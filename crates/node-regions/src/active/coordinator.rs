@@ -1,24 +1,20 @@
-//! Completes joins, leaves, removals and upgrades. The first of [`members::masters`] does that.
+//! Completes joins, leaves and removals. The first of [`members::masters`] does that.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use anyhow::Context;
 use slotward_engine::Node;
 use slotward_regions::active::{Member, Membership, Phase};
 use tokio::time::sleep;
 
+use super::HEARTBEAT_INTERVAL;
 use super::membership::{advance, committed};
 use super::protocol::{ActiveRequest, Admission, MasterReport};
 use super::route::{Destination, peer_named};
 use super::session::Session;
-use super::{HEARTBEAT_INTERVAL, preflight, version};
 use crate::protocol::Request;
 use crate::status::report;
 use crate::{dial, members, pairing};
-
-/// The interval at which a group with an older merge version checks for the current one.
-const UPGRADE_INTERVAL: Duration = Duration::from_secs(2);
 
 impl Session {
     pub(super) fn is_coordinator(&self) -> bool {
@@ -44,14 +40,14 @@ impl Session {
 async fn take_step(node: &Arc<Node>, own: &Membership) -> anyhow::Result<()> {
     let mut next = own.clone();
     match own.phase {
+        // An earlier release has founded the group, and has not raised its version.
+        _ if own.merge_version < Membership::MERGE_VERSION => {
+            next.merge_version = Membership::MERGE_VERSION;
+        }
         Phase::Joining => next = request_admission(node, own).await?,
         Phase::Left => {
             for peer in own.peers() {
-                let request = if own.has_v2() {
-                    ActiveRequest::Remove(own.clone())
-                } else {
-                    ActiveRequest::RemoveV1(own.into())
-                };
+                let request = ActiveRequest::Remove(own.clone());
                 let call = Destination::new(node, own, peer.id).call::<()>(request).await;
                 call.with_context(|| {
                     format!("cannot tell region {} that this one has left", peer.name)
@@ -63,12 +59,6 @@ async fn take_step(node: &Arc<Node>, own: &Membership) -> anyhow::Result<()> {
         // Once the other regions have forgotten this one, they acknowledge nothing more. That they had
         // everything is therefore committed first.
         Phase::Leaving if super::region_status(node).await.is_drained() => next.phase = Phase::Left,
-        Phase::Active if own.merge_version < Membership::MERGE_VERSION => {
-            match version::check_next(node, own).await {
-                Ok(()) => next.merge_version += 1,
-                Err(_) => sleep(UPGRADE_INTERVAL).await,
-            }
-        }
         Phase::Active | Phase::Leaving => {}
     }
     advance(node, own, Some(next)).await
@@ -85,17 +75,9 @@ async fn request_admission(node: &Arc<Node>, own: &Membership) -> anyhow::Result
     let new = Member::new(own.token, own.name.clone(), addresses);
     let first = peer_named(own, None)?;
     let admission = Admission { group: own.group, new: new.clone(), founder: first.clone() };
-    // Likewise, `join` has checked that all nodes have the group's version at the time.
-    let version = version::of_region(node).await.unwrap_or(own.merge_version);
     let ask = async |peer: &Member| {
-        let destination = Destination::new(node, own, peer.id);
-        match destination.call::<Membership>(ActiveRequest::Admit(admission.clone(), version)).await
-        {
-            Err(error) if preflight::is_unknown_request(&error) => {
-                destination.call(ActiveRequest::AdmitV2(admission.clone())).await
-            }
-            reply => reply,
-        }
+        let request = ActiveRequest::Admit(admission.clone(), Membership::MERGE_VERSION);
+        Destination::new(node, own, peer.id).call::<Membership>(request).await
     };
     let mut reply = ask(first).await;
     // The others know if it has been removed.

@@ -15,11 +15,11 @@ use slotward_runtime::random::random_bytes;
 use slotward_topology::SlotRanges;
 use tokio::time::{sleep, timeout};
 
-use super::HEARTBEAT_INTERVAL;
 use super::membership::{self, NOT_ACTIVE, committed};
 use super::protocol::{ActiveRequest, Envelope, Summary};
 use super::route::{self, Destination};
 use super::session::{Peer, Session};
+use super::{HEARTBEAT_INTERVAL, version};
 use crate::connection::Connection;
 use crate::exchange::{ADDRESSES_MAX, source_masters};
 use crate::master::Master;
@@ -32,20 +32,15 @@ const QUIET_TIME: Duration = Duration::from_secs(2);
 /// The interval at which a direct connection is tried while another region relays.
 const DIRECT_RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Returns the peer's summary and, in merge version 2, its membership.
+/// Returns the peer's summary and its membership.
 async fn call(
     connection: &mut Connection,
     own: &Membership,
     to: RegionId,
     address: Option<String>,
-) -> anyhow::Result<(Summary, Option<Membership>)> {
-    if !own.has_v2() {
-        let request = ActiveRequest::ExchangeV1 { from: own.into(), address };
-        return Ok((connection.call(&Request::Active(request)).await?, None));
-    }
+) -> anyhow::Result<(Summary, Membership)> {
     let request = ActiveRequest::Exchange { envelope: Envelope { from: own.clone(), to }, address };
-    let (summary, theirs) = connection.call(&Request::Active(request)).await?;
-    Ok((summary, Some(theirs)))
+    connection.call(&Request::Active(request)).await
 }
 
 /// Fails unless a peer replies as a member.
@@ -55,7 +50,11 @@ pub(super) async fn probe(
     peer: RegionId,
 ) -> anyhow::Result<()> {
     let destination = Destination::new(node, own, peer);
-    let call = async { call(&mut destination.connect().await?, own, peer, None).await };
+    let call = async {
+        let mut connection = destination.connect().await?;
+        version::check_node(&mut connection).await?;
+        call(&mut connection, own, peer, None).await
+    };
     timeout(destination.time_limit(), call).await.ok().context("the request timed out")?.map(drop)
 }
 
@@ -67,6 +66,8 @@ pub(super) async fn reply(
     // A node without a lease may have an outdated topology.
     Master::new(node)?;
     let own = membership::ensure_peer(node, envelope)?;
+    // Without this reply, it opens no links. A region of 0.5.0 adopts the version from our requests.
+    Membership::check_version(envelope.from.merge_version)?;
     let mut next = own.clone();
     next.merge(&envelope.from);
     if let Some((peer, address)) = next.member_mut(envelope.from.id).zip(address)
@@ -134,6 +135,7 @@ impl Session {
             Destination::new(node, &own, peer.id)
         };
         let mut connection = destination.connect().await?;
+        version::check_node(&mut connection).await?;
         loop {
             let own = committed(node).context(NOT_ACTIVE)?;
             if matches!(own.phase, Phase::Active | Phase::Leaving) {
@@ -141,7 +143,7 @@ impl Session {
                 let sent_at = clock::unix_now().0;
                 let (summary, theirs) = call(&mut connection, &own, peer.id, address).await?;
                 self.on_summary(&own, peer, summary, sent_at);
-                if let Some(theirs) = theirs.filter(|_| self.is_coordinator()) {
+                if self.is_coordinator() {
                     let mut next = own.clone();
                     next.merge(&theirs);
                     membership::advance(node, &own, Some(next)).await?;

@@ -91,12 +91,12 @@ pub(super) async fn admit(
     merge_version: u8,
 ) -> anyhow::Result<Membership> {
     const CHANGED: &str = "its regions have changed since the join began: run slotward cluster leave --force and join again";
+    Membership::check_version(merge_version)?;
     update(node, format!("region {}", new.name), &|own| {
         if own.is_none() && *group == next_group(node) {
             *own = Some(Membership::founding(founder.clone()));
         }
         let own = own.as_mut().filter(|own| own.group == *group).context(CHANGED)?;
-        version::check_joining(own, merge_version)?;
         Ok(own.admit(new.clone())?)
     })
     .await?;
@@ -148,11 +148,11 @@ pub(super) async fn check_join(
     node: &Arc<Node>,
     merge_version: u8,
 ) -> anyhow::Result<(Vec<NodeFacts>, Membership)> {
+    Membership::check_version(merge_version)?;
     // The keys of a member have been checked before.
     let facts = preflight::check_region(node, committed(node).is_none()).await?;
     let group =
         committed(node).unwrap_or_else(|| Membership::founding(describe(next_group(node), &facts)));
-    version::check_joining(&group, merge_version)?;
     Ok((facts, group))
 }
 
@@ -160,18 +160,12 @@ async fn ask_to_join(
     node: &Arc<Node>,
     peers: &[String],
 ) -> anyhow::Result<(Vec<NodeFacts>, Membership)> {
-    let ask = async |request| {
-        let mut connection = dial::any(node, peers, Hello { target: None, from: None })
-            .await
-            .context("cannot reach the other region's region-port")?;
-        connection.send(&Request::Active(request)).await?;
-        anyhow::Ok(connection.receive_reply::<(Vec<NodeFacts>, Membership)>().await)
-    };
-    let mut reply = ask(ActiveRequest::CheckJoin(version::of_region(node).await?)).await?;
-    if reply.as_ref().is_err_and(preflight::is_unknown_request) {
-        reply = ask(ActiveRequest::CheckJoinV2).await?;
-    }
-    reply.map_err(preflight::explain).context("the other region is not ready")
+    let mut connection = dial::any(node, peers, Hello { target: None, from: None })
+        .await
+        .context("cannot reach the other region's region-port")?;
+    connection.send(&Request::Active(ActiveRequest::CheckJoin(Membership::MERGE_VERSION))).await?;
+    let reply = connection.receive_reply().await;
+    reply.map_err(version::explain).context("the other region is not ready")
 }
 
 /// Starts joining the region at these addresses. In a member, changes the addresses, and

@@ -37,7 +37,7 @@ const MESSAGES_PER_BATCH: usize = 256;
 /// Queues a message that a client has published on this node.
 pub(crate) fn forward(node: &Node, scope: Scope, channel: &[u8], text: &[u8]) {
     let active = &node.regions.active;
-    let Some(own) = active.membership().filter(|own| own.has_v2()) else { return };
+    let Some(own) = active.membership() else { return };
     let message = Message {
         is_sharded: scope == Scope::Shard,
         channel: channel.to_vec().into(),

@@ -23,7 +23,7 @@ mod source;
 mod status;
 mod subscriber;
 mod survey;
-mod version;
+pub(super) mod version;
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -33,7 +33,7 @@ use slotward_crdt::Metadata;
 use slotward_engine::Node;
 use slotward_engine::worker::Worker;
 use slotward_keyspace::Listener;
-use slotward_regions::active::{Membership, PairMembership};
+use slotward_regions::active::{Membership, TooOld};
 use slotward_runtime::clock;
 use slotward_types::{Slot, UnixMillis};
 use tokio::task::{JoinHandle, yield_now};
@@ -164,38 +164,19 @@ pub(super) async fn reply(
         ActiveRequest::CheckNode { with_keys } => {
             connection.reply(&preflight::check_node(node, with_keys).await?).await
         }
-        ActiveRequest::CheckJoinV1 | ActiveRequest::AdmitV1(_) => {
-            anyhow::bail!("the joining region lacks the feature active-active-v2: upgrade it")
-        }
-        ActiveRequest::RemoveV1(leaver) => {
-            connection.reply(&membership::remove(node, &leaver.into()).await?).await
-        }
-        ActiveRequest::ExchangeV1 { from, address } => {
-            let (summary, _) = exchange::reply(node, &from.into(), address).await?;
-            connection.reply(&summary).await
-        }
-        ActiveRequest::MasterReportV1 => {
-            connection.reply(&status::master_report(node).status).await
-        }
-        ActiveRequest::RegionStatusV1 => {
-            let status = region_status(node).await;
-            connection
-                .reply(&(status.region.as_ref().map(PairMembership::from), status.masters))
-                .await
-        }
-        ActiveRequest::CheckVersion => {
-            connection.reply(&preflight::check_version(node).await?).await
-        }
+        ActiveRequest::Retired1
+        | ActiveRequest::Retired2
+        | ActiveRequest::Retired3
+        | ActiveRequest::Retired4
+        | ActiveRequest::Retired5
+        | ActiveRequest::Retired6
+        | ActiveRequest::Retired7
+        | ActiveRequest::Retired8
+        | ActiveRequest::Retired9 => Err(TooOld.into()),
         ActiveRequest::NodeVersion => connection.reply(&Membership::MERGE_VERSION).await,
         ActiveRequest::RegionVersion => connection.reply(&version::of_region(node).await?).await,
-        ActiveRequest::CheckJoinV2 => {
-            connection.reply(&membership::check_join(node, version::UNREPORTED).await?).await
-        }
         ActiveRequest::CheckJoin(version) => {
             connection.reply(&membership::check_join(node, version).await?).await
-        }
-        ActiveRequest::AdmitV2(admission) => {
-            connection.reply(&membership::admit(node, &admission, version::UNREPORTED).await?).await
         }
         ActiveRequest::Admit(admission, version) => {
             connection.reply(&membership::admit(node, &admission, version).await?).await

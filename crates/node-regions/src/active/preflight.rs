@@ -1,7 +1,6 @@
 //! The checks before `join` changes anything.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
 use slotward_commands::Merge;
@@ -11,33 +10,16 @@ use slotward_engine::worker::Worker;
 use slotward_keyspace::{Db, DbIndex, ExpiryPolicy, Locked};
 use slotward_runtime::clock;
 use slotward_runtime::memory::human_bytes;
-use slotward_topology::Features;
 use tokio::sync::oneshot;
 use tokio::task::{JoinSet, yield_now};
 
-use super::protocol::{ActiveRequest, MasterReport};
+use super::protocol::ActiveRequest;
+use super::version;
 use crate::protocol::{NodeFacts, Request};
 use crate::{dial, members, pairing};
 
 /// Buckets scanned per acquisition of a slot's lock.
 const BUCKETS_PER_LOCK: usize = 128;
-/// Sentinels that have just started report no features at first, which looks like an old version.
-const FEATURES_TIMEOUT: Duration = Duration::from_secs(10);
-/// How an older version reports a request that it does not know.
-const UNKNOWN_REQUEST: &str = "damaged block";
-
-/// Whether a node could not decode a request.
-pub(super) fn is_unknown_request(error: &anyhow::Error) -> bool {
-    error.to_string().starts_with(UNKNOWN_REQUEST)
-}
-
-/// Names the likely cause of such an error.
-pub(super) fn explain(error: anyhow::Error) -> anyhow::Error {
-    if is_unknown_request(&error) {
-        return anyhow::anyhow!("its version lacks the feature active-active-v2: upgrade it");
-    }
-    error
-}
 
 /// Fails unless all nodes can take part, and returns their facts.
 pub(super) async fn check_region(
@@ -49,16 +31,16 @@ pub(super) async fn check_region(
     }
 
     let facts = pairing::region_facts(node).await?;
-    check_version(node).await?;
     let mut checks = JoinSet::new();
     for member in members::all(node) {
         let node = node.clone();
         checks.spawn_local(async move {
             // A scan takes as long as it takes. Keepalives show that the node is still there.
             let mut connection = dial::member(&node, member.id).await?;
+            version::check_node(&mut connection).await.with_context(|| member.address.clone())?;
             let request = ActiveRequest::CheckNode { with_keys: with_keys && member.is_master };
             connection.send(&Request::Active(request)).await?;
-            connection.receive_reply::<()>().await.map_err(explain).context(member.address)
+            connection.receive_reply::<()>().await.context(member.address)
         });
     }
     checks.join_all().await.into_iter().collect::<anyhow::Result<()>>()?;
@@ -69,29 +51,6 @@ pub(super) async fn check_region(
         "slots are being moved key by key: finish that with redis-cli --cluster fix"
     );
     Ok(facts)
-}
-
-/// Fails unless all nodes and sentinels have merge version 2.
-pub(super) async fn check_version(node: &Arc<Node>) -> anyhow::Result<()> {
-    for member in members::all(node) {
-        let request = Request::Active(ActiveRequest::MasterReport);
-        let reply = dial::member(node, member.id).await?.call::<MasterReport>(&request).await;
-        reply.map_err(explain).context(member.address)?;
-    }
-    check_sentinels(node).await
-}
-
-/// An older leader would append the membership without understanding it.
-async fn check_sentinels(node: &Node) -> anyhow::Result<()> {
-    let deadline = Instant::now() + FEATURES_TIMEOUT;
-    while !node.cluster.sentinel_features.lock().includes(Features::ACTIVE_ACTIVE_V2) {
-        ensure!(
-            Instant::now() < deadline,
-            "not all of its sentinels have the feature active-active-v2: upgrade them"
-        );
-        tokio::time::sleep(crate::TICK).await;
-    }
-    Ok(())
 }
 
 pub(super) async fn check_node(node: &Node, with_keys: bool) -> anyhow::Result<()> {

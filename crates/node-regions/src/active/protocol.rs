@@ -5,7 +5,7 @@ use serde_bytes::ByteBuf;
 use slotward_crdt::{Batch, RegionId};
 use slotward_engine::state::regions::outbox::Message;
 use slotward_engine::state::regions::reads::ReadKey;
-use slotward_regions::active::{ActiveMaster, Member, Membership, PairMembership, PeerLag, Roster};
+use slotward_regions::active::{ActiveMaster, Member, Membership, PeerLag, Roster};
 
 use crate::protocol::SourceMaster;
 
@@ -32,12 +32,6 @@ impl Envelope {
     }
 }
 
-impl From<PairMembership> for Envelope {
-    fn from(from: PairMembership) -> Envelope {
-        Envelope { to: from.peer_id(), from: from.into() }
-    }
-}
-
 /// A region's request to become a member.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Admission {
@@ -55,34 +49,24 @@ pub(crate) enum Purpose {
     Messages,
 }
 
-/// A request with one reply, which each variant names. Those of merge version 1 are used until all
-/// regions have a later one. A new variant goes last, since its place is its code.
+/// A request with one reply, which each variant names. A new variant goes last, since its place is
+/// its code.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) enum ActiveRequest {
     /// Fails if the node could not be part of an active region. `()`.
     CheckNode {
         with_keys: bool,
     },
-    /// Refused, like the next: a new group has at least merge version 2.
-    CheckJoinV1,
-    AdmitV1(PairMembership),
-    /// `()`.
-    RemoveV1(PairMembership),
-    /// [`Summary`].
-    ExchangeV1 {
-        from: PairMembership,
-        address: Option<String>,
-    },
-    /// `ActiveMaster`.
-    MasterReportV1,
-    /// The `PairMembership`, if any, and each `ActiveMaster`.
-    RegionStatusV1,
-    /// Fails unless all nodes and sentinels of the region have merge version 2. `()`.
-    CheckVersion,
-    /// Like `CheckJoin`, from a region with merge version 2.
-    CheckJoinV2,
-    /// Like `Admit`, from a region with merge version 2.
-    AdmitV2(Admission),
+    // The places of requests that only releases before 0.5.0 need.
+    Retired1,
+    Retired2,
+    Retired3,
+    Retired4,
+    Retired5,
+    Retired6,
+    Retired7,
+    Retired8,
+    Retired9,
     /// Removes the sender. `()`.
     Remove(Membership),
     /// [`Summary`] and `Membership`. `address` is the sender's announced one, if it is the coordinator.
@@ -135,9 +119,8 @@ pub(super) enum LinkMessage {
     Mark(String),
     /// Messages, after the writes that precede them.
     Published(Vec<Message>),
-    /// Since merge version 3: keys that the source's clients have read.
+    /// Keys that the source's clients have read.
     Read(Vec<ReadKey>),
-    /// Since merge version 3: a batch that is merged in one step with those up to the next
-    /// [`LinkMessage::Batch`].
+    /// A batch that is merged in one step with those up to the next [`LinkMessage::Batch`].
     Part(Batch),
 }

@@ -42,7 +42,7 @@ impl Session {
         let mut swept_at = Instant::now();
         loop {
             active.peak_data_bytes.fetch_max(self.node.keyspace.memory_used(), Ordering::Relaxed);
-            let is_needed = active.has_v3() && self.node.is_cut_off();
+            let is_needed = self.node.is_cut_off();
             let part = self.node.metadata_allowance() / PARTS;
             let bytes = active.metadata_bytes();
             left = if is_needed { left.min(bytes) } else { 0 };

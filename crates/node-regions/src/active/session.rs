@@ -218,7 +218,7 @@ impl Session {
 
     /// Whether writes become visible in their order across slots (rule 35).
     pub(super) fn keeps_order(&self) -> bool {
-        !self.node.is_cluster() && self.node.regions.active.has_v3()
+        !self.node.is_cluster()
     }
 
     /// Whether the log may grow. Stable inside the barrier, except for the lease.
@@ -305,11 +305,10 @@ impl Session {
         }
     }
 
-    /// Whether nothing waits for the next heartbeat. Before merge version 3, expiry always does.
+    /// Whether nothing waits for the next heartbeat.
     fn is_idle(&self) -> bool {
         let active = &self.node.regions.active;
-        active.has_v3()
-            && active.metadata_bytes() == 0
+        active.metadata_bytes() == 0
             && active.unconfirmed.load(Ordering::Relaxed) == 0
             && !self.last_heartbeat.borrow().is_empty()
             && self.reads.borrow().is_empty()

@@ -59,8 +59,7 @@ impl Plan {
             accesses.extend(edit.access.map(|access| (edit.key, access)));
         };
         let active = &node.regions.active;
-        let options =
-            MergeOptions { now: active.timestamp(now), has_v3: active.has_v3(), restored_len_max };
+        let options = MergeOptions { now: active.timestamp(now), restored_len_max };
         let merged = active.metadata().merge(delta, store, loss, options, &mut emit)?;
         let last_db = commands.iter().map(|(db, _)| db.0).max().unwrap_or(0);
         ensure!(
@@ -201,7 +200,7 @@ impl SlotMerge {
         let active = &node.regions.active;
         for note in plan.merged.notes {
             active.metadata().apply(&note);
-            self.unlogged.notes.push(active.encode(&note));
+            self.unlogged.notes.push(note.encode_short());
             pause().await;
         }
         if plan.merged.conflicts > 0 {

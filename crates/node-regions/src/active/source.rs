@@ -115,9 +115,6 @@ impl Link<'_> {
     async fn send_round(&mut self) -> anyhow::Result<()> {
         let session = self.session.clone();
         let node = &session.node;
-        if node.regions.active.has_v3() {
-            self.sender.lock().enable_v3();
-        }
         // These are taken first, so that this round has the writes before them.
         let mark = node
             .subsystem::<ReplicaSubsystem>()

@@ -5,9 +5,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 
 use anyhow::Context;
 use slotward_engine::Node;
-use slotward_regions::active::{
-    ActiveMaster, ActiveStatus, Member, Membership, PairMembership, PeerLag,
-};
+use slotward_regions::active::{ActiveMaster, ActiveStatus, Member, Membership, PeerLag};
 use slotward_runtime::clock;
 use slotward_types::Slot;
 
@@ -25,7 +23,7 @@ fn worst(lags: impl Iterator<Item = Option<u64>>) -> Option<u64> {
     lags.max_by_key(|lag| lag.unwrap_or(u64::MAX))?
 }
 
-pub(super) fn master_report(node: &Node) -> MasterReport {
+fn master_report(node: &Node) -> MasterReport {
     let active = &node.regions.active;
     let age = |time: &AtomicI64| {
         let time = time.load(Ordering::Relaxed);
@@ -66,17 +64,8 @@ pub(crate) async fn region_status(node: &Arc<Node>) -> ActiveStatus {
     let me = node.cluster.slot_map.load().me();
     let members = members::masters(node);
     let others: Vec<_> = members.iter().filter(|member| Some(member.id) != me).cloned().collect();
-    let replies: Vec<anyhow::Result<MasterReport>> = if region.has_v2() {
-        members::call_each(node, &others, Request::Active(ActiveRequest::MasterReport)).await
-    } else {
-        let replies =
-            members::call_each(node, &others, Request::Active(ActiveRequest::MasterReportV1)).await;
-        replies
-            .into_iter()
-            .map(|reply| Ok(MasterReport { status: reply?, ..MasterReport::default() }))
-            .collect()
-    };
-    let mut replies = replies.into_iter();
+    let request = Request::Active(ActiveRequest::MasterReport);
+    let mut replies = members::call_each::<MasterReport>(node, &others, request).await.into_iter();
     let mut lags = Vec::new();
     let mut masters = Vec::new();
     for member in members {
@@ -113,12 +102,7 @@ pub(crate) async fn peer_status(
 ) -> anyhow::Result<ActiveStatus> {
     let own = committed(node).context(NOT_ACTIVE)?;
     let destination = Destination::new(node, &own, peer_named(&own, name)?.id);
-    if own.has_v2() {
-        return destination.call(ActiveRequest::RegionStatus).await;
-    }
-    let (region, masters): (Option<PairMembership>, _) =
-        destination.call(ActiveRequest::RegionStatusV1).await?;
-    Ok(ActiveStatus { region: region.map(Membership::from), masters, lags: Vec::new() })
+    destination.call(ActiveRequest::RegionStatus).await
 }
 
 /// Writes the `regions` section of `INFO`.

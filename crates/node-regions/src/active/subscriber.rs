@@ -71,11 +71,7 @@ impl Session {
             ..Destination::new(&self.node, &own, to)
         };
         let mut connection = destination.connect_via(route).await?;
-        let request = if own.has_v2() {
-            Request::Attach(Envelope { from: (*own).clone(), to }, Purpose::Link)
-        } else {
-            Request::AttachV1((&*own).into())
-        };
+        let request = Request::Attach(Envelope { from: (*own).clone(), to }, Purpose::Link);
         connection.call::<()>(&request).await?;
         Ok(connection)
     }

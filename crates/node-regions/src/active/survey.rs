@@ -63,7 +63,7 @@ impl Session {
         else {
             return false;
         };
-        if trusts_clock && regions.active.has_v3() {
+        if trusts_clock {
             // A clock that is ahead must not end the TTLs of another region's clients.
             horizon = self.peer_times().fold(clock::unix_now(), UnixMillis::min);
         }

@@ -9,7 +9,6 @@
 //! others until they have followed, so the operator's command can be interrupted at any point. Lists
 //! of members only move forward, and merge in any order.
 
-mod pair;
 mod status;
 #[cfg(test)]
 mod tests;
@@ -17,7 +16,6 @@ mod tests;
 use serde::{Deserialize, Serialize};
 use slotward_crdt::{Identity, REGIONS_MAX, RegionId};
 
-pub use self::pair::PairMembership;
 pub use self::status::{ActiveMaster, ActiveStatus, PeerLag};
 
 /// A step in a region's own membership.
@@ -118,15 +116,17 @@ pub enum Refusal {
     /// The field is the name of a region.
     #[error("region {0} is still joining, leaving or being removed: see slotward cluster regions")]
     Busy(String),
-    /// The group has merge version 1.
-    #[error(
-        "not all nodes and sentinels of the other regions have the feature active-active-v2: upgrade them"
-    )]
-    Outdated,
     /// The region was admitted, and has been removed since.
     #[error("this region was removed: run slotward cluster leave --force, and join again")]
     Removed,
 }
+
+/// A region runs a release that this one does not talk to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "a region is too old: upgrade all of its nodes to 0.5.0 first, and let an active region reach merge version 3"
+)]
+pub struct TooOld;
 
 /// The part of a membership that a master's links depend on.
 pub type Roster = Vec<(RegionId, u64, Standing)>;
@@ -137,7 +137,8 @@ pub type Roster = Vec<(RegionId, u64, Standing)>;
 pub struct Membership {
     /// A random ID that all members share.
     pub group: u64,
-    /// The highest version of the merge rules that all nodes of all regions are known to have.
+    /// The version of the merge rules. Releases 0.4.0 and 0.5.0 found a group at 2, which is raised
+    /// before any write is exchanged.
     pub merge_version: u8,
     /// How far the region is in joining or leaving.
     pub phase: Phase,
@@ -154,30 +155,27 @@ pub struct Membership {
 impl Membership {
     /// The merge version of this build.
     pub const MERGE_VERSION: u8 = 3;
-    /// The merge version of a new group, until its nodes have been asked for theirs.
-    pub const FOUNDING_VERSION: u8 = 2;
+
+    /// Checks the merge version of another region or node.
+    ///
+    /// # Errors
+    ///
+    /// If it merges by earlier rules.
+    pub fn check_version(version: u8) -> Result<(), TooOld> {
+        if version >= Membership::MERGE_VERSION { Ok(()) } else { Err(TooOld) }
+    }
 
     /// The state of an independent region just before another joins it.
     pub fn founding(founder: Member) -> Membership {
         Membership {
             group: founder.token,
-            merge_version: Membership::FOUNDING_VERSION,
+            merge_version: Membership::MERGE_VERSION,
             phase: Phase::Active,
             id: founder.id,
             token: founder.token,
             name: founder.name.clone(),
             members: vec![Member { seeds: Vec::new(), ..founder }],
         }
-    }
-
-    /// Whether the group may have more than two regions, and the types of merge version 2.
-    pub fn has_v2(&self) -> bool {
-        self.merge_version >= 2
-    }
-
-    /// Whether expiry and eviction are tentative deletions, and regions report their reads.
-    pub fn has_v3(&self) -> bool {
-        self.merge_version >= 3
     }
 
     /// What this region's metadata is marked with.
@@ -240,9 +238,6 @@ impl Membership {
             } else {
                 Err(Refusal::Removed)
             };
-        }
-        if !self.has_v2() {
-            return Err(Refusal::Outdated);
         }
         let own = (self.phase != Phase::Active).then_some(&self.name);
         if let Some(name) = own.or(self.closing().next().map(|member| &member.name)) {

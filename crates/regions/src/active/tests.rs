@@ -1,5 +1,7 @@
 //! Joins and removals as the regions see them, one exchange at a time.
 
+use slotward_topology::NodeKind;
+
 use super::*;
 use crate::Regions;
 
@@ -54,14 +56,15 @@ fn a_region_is_counted_until_all_have_closed_their_links() {
 }
 
 #[test]
-fn merge_version_1_keeps_its_payload() {
-    let payload = b"\x02\x00\x01\x00\x07\x00\x01\x04west\x04east\x01\x03a:1\x01\x03b:2";
-    let mut regions = Regions::decode(payload).unwrap();
-    assert_eq!(regions.encode(), payload);
+fn a_stored_group_with_merge_version_2_opens_but_is_refused_as_a_peer() {
+    let [founder, joined] = group(2).try_into().unwrap();
+    assert_eq!(Membership::check_version(founder.merge_version), Ok(()));
 
-    let own = regions.active.values_mut().next().unwrap();
-    assert_eq!(own.identity(), Identity { token: 7, region: RegionId::SECOND });
-    assert_eq!(own.for_joining(region(1)), Err(Refusal::Outdated));
-    own.merge_version = Membership::MERGE_VERSION;
-    assert_eq!(Regions::decode(&regions.encode()), Some(regions));
+    let mut regions = Regions::default();
+    regions.active.insert(NodeKind::Cluster, Membership { merge_version: 2, ..joined });
+    let mut stored = Regions::decode(&regions.encode()).unwrap().active.pop_first().unwrap().1;
+    assert_eq!(Membership::check_version(stored.merge_version), Err(TooOld));
+
+    stored.merge(&founder);
+    assert_eq!(Membership::check_version(stored.merge_version), Ok(()));
 }

@@ -8,7 +8,6 @@ use slotward_types::{UnixMillis, tag_of};
 use super::World;
 use super::bitmap::Usage;
 use super::data::{Data, encode};
-use super::members::Seat;
 use super::shard::SLOT;
 use super::spec::{Action, Write};
 
@@ -106,15 +105,12 @@ impl Transaction<'_> {
     /// Expires or evicts a key, or expires one of its members.
     pub(super) fn delete_tentatively(&mut self, member: Option<Name>, mut action: Action) {
         let expiry = member.as_ref().and_then(Name::partner).unwrap_or(Name::EXPIRY);
-        let mut change = match (&member, action) {
+        let change = match (&member, action) {
             (Some(name), _) => Change::MemberExpired(name.clone()),
             (None, Action::Evict) => Change::Evicted,
             (None, _) => Change::Expired,
         };
-        if !self.world.plan.has_v3 {
-            change = change.into_definite();
-        }
-        if !self.world.plan.has_v3 || self.must_outlast_copy(&expiry, action) {
+        if self.must_outlast_copy(&expiry, action) {
             action = Action::Remove;
         }
         let mut actions = vec![(member.clone(), action)];
@@ -231,10 +227,7 @@ impl World {
         }
     }
 
-    pub(super) fn expire(&mut self, region: usize) -> Result<(), String> {
-        if !self.plan.has_v3 {
-            return self.expire_behind_horizon(region);
-        }
+    pub(super) fn expire(&mut self, region: usize) {
         // By the slowest clock, and not always at once.
         let now = (0..self.shards.len()).map(|region| self.time_in(region).0).min();
         let has_passed = |at: f64| Some(at as i64) < now;
@@ -251,35 +244,5 @@ impl World {
                 transaction.commit();
             }
         }
-        Ok(())
-    }
-
-    /// Rule 11: deletes the keys whose TTL no region can still have extended in time.
-    fn expire_behind_horizon(&mut self, region: usize) -> Result<(), String> {
-        let horizon = self.shards[region].clock().expiry_horizon(&self.shards[region].counted);
-        for key in keys() {
-            let now = horizon.min(self.time_in(region));
-            let Some(at) = self.expired_at(region, &key, now) else { continue };
-            let known = &self.shards[region].knowledge.known;
-            // A region that has joined later may have written before it was counted.
-            for other in self.member_shards().filter(|it| it.seats[it.id.index()] == Seat::Live(0))
-            {
-                let is_missed = |id: usize| {
-                    let write = &self.writes[id];
-                    let is_timely = (write.version.time.millis().0 as f64) < at;
-                    let is_own = write.version.region == other.id;
-                    write.key == key && is_timely && is_own && !known.contains(id)
-                };
-                if !other.has_lost_data
-                    && other.knowledge.live(&self.writes).into_iter().any(is_missed)
-                {
-                    return Err("a key expired before all earlier writes to it had arrived".into());
-                }
-            }
-            let mut transaction = self.begin(region, key);
-            transaction.delete(&[Change::Deleted]);
-            transaction.commit();
-        }
-        Ok(())
     }
 }

@@ -44,10 +44,7 @@ impl World {
         {
             return;
         }
-        let mut sender = Sender::new(self.shards[target].id, &self.shards[source].metadata);
-        if self.plan.has_v3 {
-            sender.enable_v3();
-        }
+        let sender = Sender::new(self.shards[target].id, &self.shards[source].metadata);
         self.links.push(Link {
             id: LinkId(self.now as u64),
             source,
@@ -175,7 +172,7 @@ impl World {
         let shard = &mut self.shards[region];
         let before = shard.clock();
         let loss = shard.recovery.loss(SLOT, &before, &shard.counted);
-        let options = MergeOptions { now, has_v3: self.plan.has_v3, restored_len_max: usize::MAX };
+        let options = MergeOptions { now, restored_len_max: usize::MAX };
         let mut edits = Vec::new();
         let emit = &mut |edit| edits.push(edit);
         let merged = shard.metadata.merge(delta, &*shard.data, loss, options, emit);
@@ -239,7 +236,7 @@ impl World {
         repairs.merged.resolve(repairs.writes);
         repairs.merged.repeated.extend(recent.into_iter().map(|id| (id, version)));
         repairs.restore_parents();
-        if self.plan.has_v3 && !delta.is_copy() {
+        if !delta.is_copy() {
             keys().iter().for_each(|key| repairs.bound_ttl(key));
         }
         repairs.follow_ttls(&shard.data)?;

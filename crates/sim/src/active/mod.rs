@@ -66,8 +66,6 @@ pub struct Report {
 /// What a run consists of. Rates are per mille and step.
 struct Plan {
     steps: u64,
-    /// Whether all regions have merge version 3.
-    has_v3: bool,
     /// Whether only the founder has clients.
     is_standby: bool,
     /// Whether every key has a TTL, as with sessions or rate limiters.
@@ -114,11 +112,10 @@ impl World {
         let mut random = Random::new(seed);
         let mut seats = vec![Seat::Live(0); random.one_of(&[2, 2, 3, 3, 3, 4])];
         seats.extend(random.chance(400).then_some(Seat::Vacant));
-        let has_v3 = random.chance(800);
-        let is_standby = has_v3 && random.chance(250);
+        // One draw less would change the runs whose seeds are known to find the rarest bugs.
+        let is_standby = random.chance(800) && random.chance(250);
         let mut plan = Plan {
             steps: 200 + random.below(500),
-            has_v3,
             is_standby,
             always_ttl: random.chance(300),
             kinds: (0..=random.below(4)).map(|_| random.one_of(&KINDS)).collect(),
@@ -126,14 +123,14 @@ impl World {
             commands_per_deletion: random.one_of(&[12, 12, 60]),
             commands: 30 + random.below(350),
             evictions: random.one_of(&[0, 0, 10, 50]),
-            prunings: if has_v3 { [0, 0, 0, 20, 200][(seed % 5) as usize] } else { 0 },
+            prunings: [0, 0, 0, 20, 200][(seed % 5) as usize],
             failovers: random.one_of(&[0, 4, 15]),
             moves: random.one_of(&[0, 0, 30]),
             losses: if is_standby { 0 } else { random.one_of(&[0, 0, 6, 25]) },
             membership_changes: if is_standby { 0 } else { random.one_of(&[0, 6, 25]) },
         };
         // Without a random number, so that the other runs do not depend on it.
-        if has_v3 && seed % 4 == 3 {
+        if seed % 4 == 3 {
             plan.bitmap = Usage::of(seed / 4, plan.losses > 0);
         }
         World {
@@ -237,7 +234,7 @@ impl World {
         if shard.clock().vector.latest().millis().0 > now.0 + 2 * CLOCK_SKEW_MS_MAX {
             return Err("a wrong clock has spread to another region".to_owned());
         }
-        self.expire(region)?;
+        self.expire(region);
         if self.random.chance(100) {
             self.spread_membership(region);
         }

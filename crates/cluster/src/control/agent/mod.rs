@@ -506,7 +506,6 @@ impl Agent {
         };
         let mut effects = std::mem::take(&mut self.effects);
         self.machine.step(clock::boot_now(), data, event, &mut effects);
-        *self.node.cluster.sentinel_features.lock() = self.machine.features().unwrap_or_default();
         let (shard, epoch) = self.machine.data_epoch();
         self.node.replication.advance_shard_epoch(shard.map(|shard| (shard, epoch)));
         for effect in effects.drain(..) {

@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwapOption;
 use parking_lot::Mutex;
-use slotward_crdt::{Metadata, Note, REGIONS_MAX, RegionId, Timestamp};
+use slotward_crdt::{Metadata, REGIONS_MAX, RegionId, Timestamp};
 use slotward_regions::active::{ActiveMaster, Membership, Roster};
 use slotward_types::UnixMillis;
 
@@ -27,8 +27,7 @@ pub struct ActiveState {
     metadata: OnceLock<Metadata>,
     /// The latest time that the other region would accept, in Unix milliseconds (rule 15).
     pub time_limit: AtomicI64,
-    /// The time up to which keys expire in the background: that of the slowest region's clock. Before
-    /// merge version 3, the earliest expiry horizon of the slots that are neither stopped nor unconfirmed.
+    /// The time up to which keys expire in the background: that of the slowest region's clock.
     pub expiry_horizon: AtomicI64,
     /// The earliest heartbeat of each region in any of the master's slots, in Unix milliseconds.
     pub heard_at: [AtomicI64; REGIONS_MAX],
@@ -67,11 +66,6 @@ impl ActiveState {
         self.membership.load().as_deref().map(Membership::counted).unwrap_or_default()
     }
 
-    /// See [`Membership::has_v3`].
-    pub fn has_v3(&self) -> bool {
-        self.membership.load().as_deref().is_some_and(Membership::has_v3)
-    }
-
     /// The metadata of recent changes.
     pub fn metadata(&self) -> &Metadata {
         self.metadata.get_or_init(Metadata::default)
@@ -98,11 +92,6 @@ impl ActiveState {
     /// The other part, which counts like keys.
     pub fn displacing_bytes(&self) -> u64 {
         self.metadata_bytes().min(self.displacing.load(Ordering::Relaxed))
-    }
-
-    /// A note's bytes for the log, in the shortest form that all nodes read.
-    pub fn encode(&self, note: &Note) -> Vec<u8> {
-        if self.has_v3() { note.encode_short() } else { note.encode() }
     }
 
     /// The timestamp for a write or a heartbeat. Timestamps never go back, so a clock that jumped
