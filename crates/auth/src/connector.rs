@@ -70,15 +70,11 @@ impl Connector {
         let outcome = timeout(HANDSHAKE_TIMEOUT, handshake).await??;
         let reason = match (outcome, self.keyring.is_enforced()) {
             (Outcome::Mutual, _) | (Outcome::Tolerated, false) => return Ok(wire),
-            (Outcome::Unsupported, false) => return Ok(self.open(host, port).await?.0),
             (Outcome::Downgraded, _) => &format!(
                 "the peer speaks TLS, but its handshake failed ({}). Nodes and sentinels must \
                  trust each other's certificates: check tls-ca-cert-file",
                 tls_error.expect("only a fallback is refused")
             ),
-            (Outcome::Unsupported, true) => {
-                "the peer closed the connection, or is of an older version"
-            }
             (Outcome::Tolerated, true) => {
                 "the peer lacks the cluster's masterauth or cluster-secret"
             }

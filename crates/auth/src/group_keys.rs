@@ -37,7 +37,7 @@ pub struct GroupKeys {
 #[derive(Debug, Clone, Default)]
 pub struct MemberKeyStatus {
     /// The stored serial of each member that is not dead. `None` if the member has not reported one
-    /// yet or runs an older version.
+    /// yet.
     pub serials: Vec<Option<u64>>,
     /// Whether a member has been unreachable for so long that enforcement does not wait for it.
     pub has_dead_member: bool,

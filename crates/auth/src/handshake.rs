@@ -21,7 +21,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use crate::key::{KEY_BYTES, Key, random};
 use crate::keyring::Keyring;
 
-/// Differs from the HTTP/2 preface, which older versions and peers without keys begin with.
+/// Differs from the HTTP/2 preface, which peers without keys begin with.
 pub(crate) const MAGIC: [u8; 8] = *b"SWAUTH1\n";
 const SPEAKS_TLS: [u8; 8] = *b"SWTLS\0\0\0";
 const PROVED: u8 = 1;
@@ -37,8 +37,6 @@ pub(crate) enum Outcome {
     /// There is no shared key, but the server accepts the connection.
     Tolerated,
     Refused,
-    /// The server is of an older version, and the connection is unusable.
-    Unsupported,
     /// The client has fallen back to plaintext, although the server speaks TLS.
     Downgraded,
 }
@@ -80,8 +78,8 @@ pub(crate) async fn as_client(
 ) -> io::Result<Outcome> {
     let nonce = random();
     send(stream, &MAGIC, &nonce).await?;
-    if receive(stream).await.ok() != Some(MAGIC) {
-        return Ok(Outcome::Unsupported);
+    if receive(stream).await? != MAGIC {
+        return Err(io::Error::new(io::ErrorKind::InvalidData, "the peer sent no handshake"));
     }
     let server_nonce = receive::<KEY_BYTES>(stream).await?;
     if is_fallback && server_nonce.ends_with(&SPEAKS_TLS) {

@@ -195,9 +195,7 @@ impl Listener {
     ) -> Option<&'static str> {
         let keyring = &self.security.keyring;
         if keyring.is_enforced() {
-            return Some(
-                "it lacks the cluster's masterauth or cluster-secret, or is of an older version",
-            );
+            return Some("it lacks the cluster's masterauth or cluster-secret");
         }
         let is_refused = keyring.is_in_protected_mode()
             && !has_certificate

@@ -2,7 +2,7 @@
 //!
 //! The owner serves the keys it still has and redirects the rest to the target, which serves
 //! clients that send `ASKING`. The state is part of the topology, so it survives failovers and
-//! restarts. Without sentinels, or with version 0.2 sentinels, it is local and lost on restart.
+//! restarts. Without sentinels, it is local and lost on restart.
 //!
 //! **Invariant:** a migrating slot is never served on the fast path, so no new key can be created
 //! here and missed by the migration.

@@ -1,4 +1,4 @@
-//! Version negotiation: what a process supports beyond version 0.2.
+//! Version negotiation: what a process supports.
 
 use std::fmt;
 
@@ -12,8 +12,13 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Features(pub u64);
 
+/// A node or sentinel runs a release that this one does not talk to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("its version is too old: upgrade it to 0.5.0 first")]
+pub struct TooOld;
+
 impl Features {
-    /// Version 0.2 and older.
+    /// No feature.
     pub const NONE: Features = Features(0);
     /// Promotion of a replica outside the in-sync set.
     pub const FORCED_PROMOTION: Features = Features(1);
@@ -33,6 +38,9 @@ impl Features {
     pub const SHARD_SETTINGS: Features = Features(1 << 7);
     /// Each cluster and group has its own users, settings, functions and indexes.
     pub const SEPARATE_STATE: Features = Features(1 << 8);
+    /// The features of 0.5.0, which every member must have. They are still announced, since that
+    /// release looks for them.
+    pub const REQUIRED: Features = Features(0b1111_1111);
     /// All features supported by this version.
     pub const ALL: Features = Features(0b1_1111_1111);
 
@@ -51,6 +59,15 @@ impl Features {
     /// Whether every feature of `other` is in this set.
     pub fn includes(self, other: Features) -> bool {
         self.0 & other.0 == other.0
+    }
+
+    /// Checks the features that a node or sentinel has announced.
+    ///
+    /// # Errors
+    ///
+    /// If it lacks one of [`Features::REQUIRED`].
+    pub fn check_version(self) -> Result<(), TooOld> {
+        if self.includes(Features::REQUIRED) { Ok(()) } else { Err(TooOld) }
     }
 
     /// The features in both sets.
@@ -75,5 +92,19 @@ impl Features {
 impl fmt::Display for Features {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.names().join(", "))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_releases_before_0_5_are_too_old() {
+        let [of_0_4, of_0_5] = [0b111_1111, 0b1111_1111].map(Features);
+        assert_eq!(Features::NONE.check_version(), Err(TooOld));
+        assert_eq!(of_0_4.check_version(), Err(TooOld));
+        assert_eq!(of_0_5.check_version(), Ok(()));
+        assert_eq!(Features::ALL.check_version(), Ok(()));
     }
 }

@@ -28,7 +28,7 @@ mod viewpoint;
 mod voters;
 
 pub use deployment::{Deployment, DeploymentState, OwnedState, Sharing};
-pub use features::Features;
+pub use features::{Features, TooOld};
 pub use fitness::{Fitness, NodeFacts, Standing};
 pub use lineage::GENERATION_STEP;
 pub use marker::SlotMarker;

@@ -7,9 +7,7 @@ use slotward_engine::node::Node;
 use slotward_failover::{Entry, FailoverMode, NodeRole, Proposer, StateEdit};
 use slotward_keyspace::{DbIndex, DbSet};
 use slotward_storage::saves;
-use slotward_topology::{
-    Deployment, Features, Liveness, Member, OpenSlot, Shard, SlotRanges, Topology,
-};
+use slotward_topology::{Deployment, Liveness, Member, OpenSlot, Shard, SlotRanges, Topology};
 use slotward_types::{Epoch, NodeId, Slot};
 
 use super::ClusterChange;
@@ -20,16 +18,7 @@ pub(super) struct ChangeContext<'a> {
     pub(super) topology: Option<&'a Arc<Topology>>,
     pub(super) me: Member,
     pub(super) role: NodeRole,
-    /// The features supported by all sentinels, if one has reported them yet.
-    pub(super) features: Option<Features>,
-}
-
-impl ChangeContext<'_> {
-    /// Whether a sentinel is known to lack the feature. A node that has just started does not know,
-    /// and can safely send its request: the leader checks the features again.
-    pub(super) fn sentinels_lack(&self, feature: Features) -> bool {
-        self.features.is_some_and(|features| !features.includes(feature))
-    }
+    pub(super) has_sentinels: bool,
 }
 
 /// The action to take for a change.
@@ -153,9 +142,9 @@ pub fn has_keys_in(node: &Node, slot: Slot) -> bool {
         .any(|db| node.keyspace.next_used_slot(DbIndex(db), slot) == Some(slot))
 }
 
-/// With older sentinels, the slot's state is kept only on this node.
+/// Without sentinels, the slot's state is kept only on this node.
 fn open_slot(ctx: &ChangeContext<'_>, slot: Slot, open: Option<OpenSlot>) -> Result<Plan, String> {
-    if open.is_some() && ctx.sentinels_lack(Features::OPEN_SLOTS) {
+    if open.is_some() && !ctx.has_sentinels {
         return Ok(Plan::Done("OK".to_owned()));
     }
     propose(Entry::SetOpenSlot { by: ctx.me, slot: slot.get(), open })
@@ -251,10 +240,6 @@ fn failover(
         ctx.role == NodeRole::Halted && shard.is_some_and(|shard| shard.master != ctx.me);
     if ctx.role != NodeRole::Replica && !is_halted {
         return Err("ERR You should send CLUSTER FAILOVER to a replica".to_owned());
-    }
-    let is_out_of_sync = shard.is_some_and(|shard| !shard.in_sync.members.contains(&ctx.me));
-    if force && is_out_of_sync && ctx.sentinels_lack(Features::FORCED_PROMOTION) {
-        return Err("ERR this node is not in the in-sync set, and promoting it needs the feature forced-promotion: upgrade all sentinels first".to_owned());
     }
     if !force && !ctx.node.replication.is_link_up() {
         return Err("ERR Master is down or failed, please use CLUSTER FAILOVER FORCE".to_owned());

@@ -181,7 +181,7 @@ impl LocalAuthority {
             topology: Some(&topology),
             me: self.me,
             role: NodeRole::Master,
-            features: Some(slotward_topology::Features::NONE),
+            has_sentinels: false,
         };
         match changes::plan(&ctx, change)? {
             changes::Plan::Done(reply) => Ok((reply, false)),

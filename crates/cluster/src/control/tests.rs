@@ -143,7 +143,7 @@ fn invalid_changes_are_rejected_locally() {
         topology: None,
         me: me(),
         role: NodeRole::Master,
-        features: Some(slotward_topology::Features::ALL),
+        has_sentinels: true,
     };
     let refused = |change| plan(&view, change).unwrap_err();
     let failover = |force| ClusterChange::Failover { force, accepts_split_brain: false };
@@ -157,21 +157,8 @@ fn invalid_changes_are_rejected_locally() {
         topology: None,
         me: me(),
         role: NodeRole::Master,
-        features: Some(slotward_topology::Features::ALL),
+        has_sentinels: true,
     };
     let nothing = plan(&view, ClusterChange::FlushSlots);
     assert!(matches!(nothing, Ok(Plan::Done(answer)) if answer == "OK"));
-}
-
-#[test]
-fn unknown_features_do_not_count_as_missing() {
-    use slotward_topology::Features;
-    let node = node();
-    for (features, is_missing) in
-        [(None, false), (Some(Features::NONE), true), (Some(Features::ALL), false)]
-    {
-        let role = NodeRole::Replica;
-        let view = ChangeContext { node: &node, topology: None, me: me(), role, features };
-        assert_eq!(view.sentinels_lack(Features::FORCED_PROMOTION), is_missing);
-    }
 }

@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use slotward_topology::{
-    Features, Member, NodeKind, Phase, PromotionRecord, Shard, ShardId, Timing, Topology,
+    Member, NodeKind, Phase, PromotionRecord, Shard, ShardId, Timing, Topology,
 };
 use slotward_types::{Epoch, Millis, NodeId, ReplOffset};
 
@@ -94,8 +94,6 @@ pub struct NodeMachine {
     has_diverged: bool,
     /// The time since which the sentinel leader has had an older topology than this node.
     leader_behind_since: Option<Millis>,
-    /// The features supported by all sentinels, once a sentinel has reported them.
-    features: Option<Features>,
     timing: Timing,
     voter_count: VoterCount,
     sentinels: BTreeSet<SentinelId>,
@@ -187,7 +185,6 @@ impl NodeMachine {
             stale_since: None,
             has_diverged: false,
             leader_behind_since: None,
-            features: None,
             timing: Timing::default(),
             voter_count: VoterCount::new(config.sentinel_count),
             sentinels: BTreeSet::new(),
@@ -329,12 +326,6 @@ impl NodeMachine {
     /// The current topology.
     pub fn topology(&self) -> Option<&Arc<Topology>> {
         self.topology.as_ref()
-    }
-
-    /// The features supported by all sentinels, according to the latest acknowledgement.
-    /// `None` until the first one arrives.
-    pub fn features(&self) -> Option<Features> {
-        self.features
     }
 
     /// Whether the sentinels' topology is older than this node's, because their directories were
@@ -483,9 +474,6 @@ impl NodeMachine {
         if let Some((leader_version, topology)) = ack.leader_topology.zip(self.topology.as_ref()) {
             let since = self.leader_behind_since.or(Some(now));
             self.leader_behind_since = since.filter(|_| leader_version < topology.version);
-        }
-        if ack.voters > 0 {
-            self.features = Some(ack.features);
         }
 
         let RoleState::Master(master) = &mut self.role_state else { return };

@@ -9,7 +9,7 @@ pub use forced::Fencing;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use slotward_topology::{DivergencePoint, Features, Member, Phase, Shard, ShardId, Topology};
+use slotward_topology::{DivergencePoint, Member, Phase, Shard, ShardId, Topology};
 use slotward_types::{Epoch, Millis, NodeId, ReplOffset};
 
 use super::announce::{publish, publish_failover_start};
@@ -51,8 +51,6 @@ pub(super) struct LeaderView<'a> {
     pub(super) voters: &'a BTreeSet<SentinelId>,
     /// The last reported epoch and offset of each shard's master.
     pub(super) master_offsets: &'a MasterOffsets,
-    /// The features supported by all sentinels.
-    pub(super) features: Features,
 }
 
 impl LeaderView<'_> {
@@ -463,8 +461,7 @@ fn forced_takeover_target(
     let is_eligible = shard.in_sync.members.contains(&member) && view.priority(member.node) > 0;
     let needs_force =
         !is_eligible && member != shard.master && shard.members.contains(&member.node);
-    let is_possible = view.features.includes(Features::FORCED_PROMOTION);
-    (request.mode.is_takeover() && needs_force && is_possible).then_some(member.node)
+    (request.mode.is_takeover() && needs_force).then_some(member.node)
 }
 
 /// Whether the epoch must end even if its master is alive: a sentinel that can reach the master has

@@ -912,7 +912,6 @@ impl SentinelMachine {
             votes: &self.votes,
             voters: &self.voters,
             master_offsets: &self.master_offsets,
-            features: self.features,
         }
     }
 

@@ -14,7 +14,6 @@ mod directory;
 mod handover;
 mod lifelines;
 mod master_offsets;
-mod outdated;
 mod peers;
 mod pending_events;
 mod propose;
@@ -297,7 +296,6 @@ struct Task {
     fast_tick_until: Millis,
     /// Whether this sentinel is a voter.
     is_voter: bool,
-    outdated: outdated::OutdatedNodes,
     /// The group's features, as last reported to the state machine.
     features: Features,
     /// The last logged leader.
@@ -375,7 +373,6 @@ pub(crate) async fn run(
         fast_tick_until: now,
         is_voter: false,
         features: Features::NONE,
-        outdated: outdated::OutdatedNodes::default(),
         leader: None,
         propose_timing_at: now,
         context,
@@ -430,8 +427,6 @@ impl Task {
 
     fn on_message(&mut self, message: Message) {
         match message {
-            Message::Event(SentinelEvent::FromNode(stream, message))
-                if self.outdated.ignores(self.machine.topology(), stream, &message) => {}
             Message::Event(mut event) => {
                 let is_from_node = matches!(event, SentinelEvent::FromNode(..));
                 if let SentinelEvent::FailoverRequested(request)
@@ -550,7 +545,6 @@ impl Task {
 
     fn on_closed(&mut self, stream: StreamId) {
         self.streams.retain(|_, open| open.id != stream);
-        self.outdated.on_closed(stream);
         self.fast_tick_until = clock::now() + Millis(FAST_TICK_PERIOD.as_millis() as u64);
     }
 

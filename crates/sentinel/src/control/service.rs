@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use slotward_failover::{Entry, SentinelEvent, SentinelId, StreamId};
+use slotward_failover::{Entry, SentinelEvent, SentinelId, StreamId, ToSentinel};
 use slotward_net::Dialled;
 use slotward_proto::control::control_server::Control as Service;
 use slotward_proto::control::propose_reply::Outcome;
@@ -264,6 +264,7 @@ async fn forward_node_messages(
     mut incoming: Streaming<NodeMessage>,
 ) {
     let mut rtt_ms = 0;
+    let mut is_too_old = false;
     loop {
         let mut message = match incoming.message().await {
             Ok(Some(message)) => message,
@@ -278,6 +279,14 @@ async fn forward_node_messages(
             control.send_event(SentinelEvent::RoundTrip(stream, rtt)).await;
         }
         match FromNode::try_from(message) {
+            // It counts as down, and is never promoted. Closing the stream would only make it reconnect.
+            Ok(FromNode::Protocol(_)) if is_too_old => {}
+            Ok(FromNode::Protocol(ToSentinel::Heartbeat(beat)))
+                if let Err(error) = beat.features.check_version() =>
+            {
+                tracing::error!("ignoring node {}: {error}", beat.from.node);
+                is_too_old = true;
+            }
             Ok(FromNode::Protocol(message)) => {
                 control.send_event(SentinelEvent::FromNode(stream, message)).await;
             }

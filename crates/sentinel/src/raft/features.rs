@@ -1,8 +1,8 @@
 //! Version negotiation: which features all members of the group support.
 //!
 //! Members announce their features in every hello. A member that has not been seen since startup is
-//! assumed to have the group's last known features. Those are stored in a file rather than the log,
-//! so that older versions can read the log until a feature is used.
+//! assumed to have the required features and the group's last known ones. Those are stored in a file
+//! rather than the log, so that the previous release can read the log until a feature is used.
 //!
 //! **Invariant:** the leader appends no entry that a member is known to be unable to decode.
 
@@ -43,7 +43,7 @@ impl AnnouncedFeatures {
     }
 
     fn for_member(&self, member: RaftId) -> Features {
-        self.by_member.get(&member).copied().unwrap_or(self.common)
+        self.by_member.get(&member).copied().unwrap_or(self.common.union(Features::REQUIRED))
     }
 }
 
@@ -115,14 +115,12 @@ impl Group {
         }
     }
 
-    /// The serial of the authentication keys that a member has stored, if it has announced support for them.
+    /// The serial of the authentication keys that a member has stored, if it has announced one.
     pub(crate) fn keys_serial(&self, member: RaftId) -> Option<u64> {
         if member == self.raft_id() {
             return Some(self.local_identity().keys_serial);
         }
-        let announced = self.announced();
-        let is_supported = announced.for_member(member).includes(Features::MEMBER_AUTH);
-        announced.keys_serials.get(&member).copied().filter(|_| is_supported)
+        self.announced().keys_serials.get(&member).copied()
     }
 
     /// Returns the features that all members support.
@@ -172,9 +170,8 @@ impl Group {
             }
             entry => entry,
         };
-        let features = self.features();
         let required = entry.required_features();
-        if !features.includes(required) {
+        if !self.features().includes(required) {
             let members = self.status().members;
             let announced = self.announced();
             let lacks =
@@ -185,9 +182,7 @@ impl Group {
                 "this needs the feature {required}: upgrade the sentinels {outdated} first"
             )));
         }
-        let may_patch = features.includes(Features::SHARED_STATE_DELTAS);
-        let delta = may_patch.then(|| entry.as_delta(&self.inner.machine.topology())).flatten();
-        Ok(delta.unwrap_or(entry))
+        Ok(entry.as_delta(&self.inner.machine.topology()).unwrap_or(entry))
     }
 
     /// Persists the group's features and drops the state of non-members.

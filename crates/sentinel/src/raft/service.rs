@@ -164,7 +164,11 @@ impl RaftService for Group {
 
     async fn join(&self, request: Request<Sentinel>) -> RpcResult<JoinReply> {
         let used = self.inner.machine.topology().features_used;
-        if !Features(request.get_ref().features).includes(used) {
+        let features = Features(request.get_ref().features);
+        features.check_version().map_err(|error| {
+            Status::failed_precondition(format!("this sentinel cannot join: {error}"))
+        })?;
+        if !features.includes(used) {
             return Err(Status::failed_precondition(format!(
                 "the group's log needs the features {used}: upgrade this sentinel"
             )));

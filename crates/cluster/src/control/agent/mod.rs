@@ -789,7 +789,7 @@ impl Agent {
             topology: self.machine.topology(),
             me: self.machine.member(),
             role: self.machine.role(),
-            features: self.machine.features(),
+            has_sentinels: true,
         };
         match changes::plan(&view, change) {
             Err(refusal) => drop(reply_tx.send(Err(refusal.into()))),

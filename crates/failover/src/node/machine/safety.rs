@@ -7,7 +7,7 @@
 //! **Invariant:** the master needs the sentinels' lease as soon as it proposes to say so, and until
 //! it learns that the opposite is committed (rule 3).
 
-use slotward_topology::{Features, SafetyReport};
+use slotward_topology::SafetyReport;
 use slotward_types::Millis;
 
 use super::{NodeMachine, RoleState};
@@ -63,8 +63,7 @@ impl NodeMachine {
         data: DataPlane,
         effects: &mut Vec<NodeEffect>,
     ) {
-        let is_supported = self.features.is_some_and(|it| it.includes(Features::SHARD_SETTINGS));
-        if !is_supported || !self.is_registered || self.sentinels.is_empty() {
+        if !self.is_registered || self.sentinels.is_empty() {
             return;
         }
         let committed = self.committed_report();

@@ -4,7 +4,7 @@
 //! in-sync replica needs no lease at all. Waiting therefore does not stop it: the leader needs a
 //! fence, or an operator who accepts that two masters may serve.
 
-use slotward_topology::{Features, Member, Shard};
+use slotward_topology::{Member, Shard};
 use slotward_types::{Millis, NodeId, ReplOffset};
 
 use super::{Decision, Failover, LeaderView, Reason, acks_expired};
@@ -98,10 +98,7 @@ impl Failover {
         let candidates: Vec<Prepared> =
             self.valid_replies(view, shard).filter(is_eligible).copied().collect();
         let has_waited = self.has_master_halted(shard) || now.since(self.started_at) >= wait;
-        let is_ready = !candidates.is_empty()
-            && has_waited
-            && acks_expired(view, shard)
-            && view.features.includes(Features::FORCED_PROMOTION);
+        let is_ready = !candidates.is_empty() && has_waited && acks_expired(view, shard);
         match self.fence(now, view, shard).filter(|_| is_ready) {
             Some(basis) => {
                 Decision::Commit(self.best_candidate(view, shard, &candidates).from, basis)
@@ -140,10 +137,7 @@ impl Failover {
                 .map(|at| if planted(Plant::ForcedWaitFromStart) { self.started_at } else { at });
             from.is_some_and(|from| now.since(from) >= view.topology.timing.promise())
         };
-        let basis = match view.features.includes(Features::SHARD_SETTINGS) {
-            true => PromotionBasis::FencedByMember { in_sync_version: shard.in_sync.version },
-            false => PromotionBasis::Forced,
-        };
+        let basis = PromotionBasis::FencedByMember { in_sync_version: shard.in_sync.version };
         shard.in_sync.members.iter().any(has_expired).then_some(basis)
     }
 
