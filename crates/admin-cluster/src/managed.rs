@@ -5,7 +5,6 @@ use serde::Serialize;
 use slotward_admin_client::access::Access;
 use slotward_admin_client::client::TlsOptions;
 use slotward_config::LimitChange;
-use slotward_resp::KnownError;
 use slotward_resp::info::field;
 use slotward_tls::TlsClient;
 
@@ -101,11 +100,6 @@ impl ManagedCluster {
     /// If a region is not ready, or this one has keys.
     pub fn join_regions(&self, peer: &str) -> anyhow::Result<Option<String>> {
         super::regions::active::ensure_joined(&self.0.access, peer)
-    }
-
-    /// Whether an error of this type's methods means that a node's version lacks the command.
-    pub fn is_unsupported(error: &anyhow::Error) -> bool {
-        slotward_admin_client::client::is_known(error, KnownError::Unsupported)
     }
 
     /// Adds a password for the nodes' default user or, with `revoke_others`, makes it the only one.

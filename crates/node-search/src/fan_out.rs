@@ -92,12 +92,7 @@ async fn query_once<P: PartialResult>(
     is_profiled: bool,
 ) -> Result<Vec<P>, CmdError> {
     let version = call.node.search.cluster_version().to_string();
-    let mut mode = if is_profiled { PROFILED } else { b"plain" }.to_vec();
-    // Version 0.2 nodes recognize only a bare `profiled`, so omit
-    // the prefixes for unrestricted users.
-    if !(is_profiled && call.caller.is_unlimited()) {
-        mode.extend(scope(index));
-    }
+    let mode = [if is_profiled { PROFILED } else { b"plain" }, &scope(index)].concat();
     let header: [&[u8]; HEADER_ARGS] = [version.as_bytes(), &index.name, &mode];
     let query = IndexQuery(header.into_iter().chain(args.iter()).collect(), PhantomData);
     query_all(call, &query, query.0.as_args()).await

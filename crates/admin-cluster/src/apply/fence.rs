@@ -3,7 +3,6 @@
 
 use anyhow::{bail, ensure};
 use serde::Deserialize;
-use slotward_resp::KnownError;
 
 use super::{DesiredState, Driver, Refused, Sharding};
 use crate::status::Report;
@@ -57,11 +56,7 @@ impl Fence {
             ensure!(*last == self.text, Refused(format!("superseded: {last}")));
             return Ok(());
         }
-        match client.call(&["SLOTWARD", "APPLYING", &self.text]) {
-            // Older versions cannot record runs.
-            Err(error) if error.is(KnownError::Unsupported) => Ok(()),
-            Err(error) => Err(error.into()),
-            Ok(_) => bail!("the run is not in the cluster history yet"),
-        }
+        client.call(&["SLOTWARD", "APPLYING", &self.text])?;
+        bail!("the run is not in the cluster history yet")
     }
 }

@@ -119,10 +119,7 @@ impl Executor<'_> {
         let endpoint = before.node(&node.id).map(|node| node.endpoint(self.access));
         let endpoint = endpoint.unwrap_or_default();
         let mut takeover = vec!["SLOTWARD", "TAKEOVER"];
-        // Older versions know neither the option nor the risk.
-        takeover.extend(
-            (accepts_split_brain && shard.fencing.is_some()).then_some("ACCEPT-SPLIT-BRAIN"),
-        );
+        takeover.extend(accepts_split_brain.then_some("ACCEPT-SPLIT-BRAIN"));
         let after = self.converge(
             &format!("promote {}", node.address),
             TAKEOVER_RETRY,

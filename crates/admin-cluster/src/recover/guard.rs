@@ -71,9 +71,7 @@ pub(crate) fn remove_lost_master(
         plan::recreations(&status, &probes, &[shard]).remove(0).map_err(anyhow::Error::msg)?;
     print_line(&if json { json!({"steps": [step]}).to_string() } else { step.to_string() })?;
     if !dry_run {
-        // Older versions cannot take slots from dead nodes.
-        let (mut client, contact) = access.connect_any()?;
-        survey::call(&mut client, &["SLOTWARD", "TOPOLOGY"])?;
+        let (_, contact) = access.connect_any()?;
         note(&execute::execute(access, &contact, &step.action, false)?);
     }
     Ok(true)

@@ -63,7 +63,7 @@ pub(super) struct Shard {
     pub(super) members: Vec<Node>,
     #[serde(default)]
     pub(super) takeovers: Vec<Takeover>,
-    /// Whether the sentinels can stop the master. Older versions do not say.
+    /// Whether the sentinels can stop the master.
     #[serde(default)]
     pub(super) fencing: Option<String>,
 }
@@ -317,7 +317,7 @@ pub fn connect(access: &Access, address: &str) -> Result<Client, ClientError> {
     }
 }
 
-/// Sends a command that older versions do not have.
+/// Sends one of Slotward's own commands, and names the remedy if the server lacks it.
 pub fn call(client: &mut Client, words: &[&str]) -> anyhow::Result<Value> {
     client.call(words).map_err(|error| match error {
         ClientError::ErrorReply(address, text) if KnownError::Unsupported.matches(&text) => {

@@ -106,12 +106,6 @@ pub(super) fn xnack(call: &mut Call<'_>) -> Result<(), CmdError> {
     let released = released.unwrap_or(0);
     if released == 0 {
         call.db.mark_unchanged();
-    } else {
-        // Replicas of version 0.2 accept options only after the IDs.
-        let argv = call.argv;
-        let ids = options.ids.start - 2..options.ids.end;
-        let order = (0..4).chain(ids.clone()).chain(4..ids.start).chain(ids.end..argv.len());
-        call.effects.propagate(order.map(|index| &argv[index]));
     }
     call.effects.add_changes(released);
     call.reply.integer(released as i64);

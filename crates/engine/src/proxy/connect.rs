@@ -71,20 +71,7 @@ pub(super) async fn open_relay(
         Upstream::Local | Upstream::Address(..) => Grant::None,
     };
     let mut client = node.log_in(connect(node, upstream).await?, grant).await?;
-    match act_as(&mut client, user, &[address, endpoint.name()]).await {
-        // During a rolling upgrade, an older master serves the client under the entry's address.
-        Err(error)
-            if error.kind() == io::ErrorKind::Unsupported
-                && user.is_empty()
-                && endpoint == Endpoint::Primary
-                && matches!(upstream, Upstream::Member(_)) =>
-        {
-            if client.request(&["RESET"]).await?.as_str() != Some("RESET") {
-                return Err(error);
-            }
-        }
-        result => result?,
-    }
+    act_as(&mut client, user, &[address, endpoint.name()]).await?;
     Ok(client.into_parts().0)
 }
 

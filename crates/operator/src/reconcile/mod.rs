@@ -343,14 +343,7 @@ impl Reconciler<'_> {
             Some(Step::HandOver { from, to }) => {
                 let snapshot = snapshot.clone();
                 let address = to.address.clone();
-                match self.cache.admin.run(move |admin| admin.hand_over(&snapshot, &address)).await
-                {
-                    // Older versions hand over only on shutdown.
-                    Err(error) if ManagedCluster::is_unsupported(&error) => {
-                        return self.replace(revisions, from, &rollout.offer_for(from)).await;
-                    }
-                    result => result?,
-                }
+                self.cache.admin.run(move |admin| admin.hand_over(&snapshot, &address)).await?;
                 // Lets clients follow the redirect before the old master stops.
                 tokio::time::sleep(HANDOVER_PAUSE).await;
                 let what = format!("{} takes over from {}", to.name(), from.name());

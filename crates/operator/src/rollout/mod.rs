@@ -106,7 +106,7 @@ impl<'a> Rollout<'a> {
     }
 
     /// The template for a working pod whose turn it is.
-    pub(crate) fn offer_for(&self, pod: &Pod) -> Offer {
+    fn offer_for(&self, pod: &Pod) -> Offer {
         match self.hold() {
             Some(_) => self.unreserved_offer(pod.component),
             None => Offer::Reserved(pod.name().to_owned()),

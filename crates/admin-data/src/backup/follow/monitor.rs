@@ -35,11 +35,7 @@ pub(in crate::backup) fn request_marks(
     followed: &[String],
 ) -> Result<i64, ClientError> {
     let words = ["SLOTWARD", "TIMES", "60"].into_iter().chain(followed.iter().map(String::as_str));
-    match client.call(&Vec::from_iter(words)) {
-        // Version 0.4 takes no IDs, and does not wait.
-        Err(ClientError::ErrorReply(..)) if !followed.is_empty() => request_marks(client, &[]),
-        reply => Ok(reply?.as_integer().unwrap_or_default()),
-    }
+    Ok(client.call(&Vec::from_iter(words))?.as_integer().unwrap_or_default())
 }
 
 fn node_id(client: &mut Client) -> Result<Option<String>, ClientError> {

@@ -12,7 +12,7 @@ use slotward_client::refusals::{self, Link};
 use slotward_clients::feeds::{MessageReader, Outbox};
 use slotward_clients::proxy::Upstream;
 use slotward_proxy::{FeedId, FeedMessage, FeedRequest};
-use slotward_resp::{KnownError, Value};
+use slotward_resp::Value;
 use slotward_runtime::stream::Stream;
 use slotward_types::{Epoch, NodeId};
 use tokio::sync::{Notify, oneshot};
@@ -153,9 +153,6 @@ impl Receiver {
                     refusals::clear(Link::Feed, (&host, port));
                 }
                 Ok((client, FeedId::new(id.unsigned_abs())))
-            }
-            Value::Error(text) if KnownError::Unsupported.matches(&text) => {
-                Err(self.on_refused(hub, "its version is older than 0.5.0"))
             }
             Value::Error(text) => Err(self.on_refused(hub, &text)),
             _ => Err(io::Error::other("it sent an unexpected reply")),
