@@ -196,7 +196,7 @@ def test_a_hook_is_used_in_place_of_signals(running, folder):
                    ' thaw) kill -CONT "$pid";;\n *) exit 1;;\nesac\n')
     os.chmod(script, 0o755)
     seed = f"{HOST}:{running['port']}"
-    status, out, err = run_binary("drill", "--seed", seed, "--fault", "freeze", "--exec", script)
+    status, out, err = run_binary("drill", "--cluster", seed, "--fault", "freeze", "--exec", script)
     assert status == 0, out + err
     said = open(script + ".said").read().split()
     assert said[::2] == ["freeze", "thaw"] and said[1] == said[3], said
@@ -204,7 +204,7 @@ def test_a_hook_is_used_in_place_of_signals(running, folder):
 
 
 def test_an_interrupted_drill_leaves_nobody_frozen(running):
-    command = [harness.BINARY, "drill", "--seed", f"{HOST}:{running['port']}", "--fault", "freeze",
+    command = [harness.BINARY, "drill", "--cluster", f"{HOST}:{running['port']}", "--fault", "freeze",
                "--duration", "60"]
     report = sentinel_status(running)
     pids = {redis.Redis(*member["address"].split(":")).info("server")["process_id"]

@@ -11,13 +11,8 @@ const PREFIX: &str = "SLOTWARD_";
 pub(crate) const CONFIG_FILE: &str = "SLOTWARD_CONFIG_FILE";
 
 /// Variables of the CLI tools, which a node in the same environment must ignore.
-const TOOL_VARIABLES: &[&str] = &[
-    "SLOTWARD_DRILL_PASSWORD",
-    "SLOTWARD_NEW_PASS",
-    "SLOTWARD_PROFILE",
-    "SLOTWARD_PROFILES_FILE",
-    "SLOTWARD_SENTINEL_PASS",
-];
+const TOOL_VARIABLES: &[&str] =
+    &["SLOTWARD_NEW_PASS", "SLOTWARD_PROFILE", "SLOTWARD_PROFILES_FILE", "SLOTWARD_SENTINEL_PASS"];
 
 /// The meaning of a variable.
 #[derive(Debug, Clone, Copy)]

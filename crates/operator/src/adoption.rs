@@ -51,9 +51,11 @@ pub(crate) fn check_release(
     }
     let differs = |what: &str| Invalid(format!("cannot adopt: {what} must match the release"));
     let nodes = inventory.set(Component::Node).ok_or_else(|| differs("the name"))?;
-    // Charts up to 0.4.0 have the settings only in the ConfigMap.
-    let settings = template::settings(&nodes["spec"]["template"])
-        .unwrap_or_else(|| text(&inventory.config["data"]["slotward.conf"]));
+    let settings = template::settings(&nodes["spec"]["template"]).ok_or_else(|| {
+        Invalid(
+            "cannot adopt: the release's chart is too old: upgrade it to 0.5.0 first".to_owned(),
+        )
+    })?;
     let is_cluster = settings.lines().any(|line| line == "cluster-enabled yes");
     ensure!(is_cluster == (cluster.spec.mode == Mode::Cluster), differs("mode"));
     let has_proxy = settings.contains("proxy-port ");

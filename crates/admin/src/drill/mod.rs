@@ -23,7 +23,6 @@ use anyhow::{Context, ensure};
 use clap::{Args, ValueEnum};
 use serde::Serialize;
 use slotward_admin_client::access::Access;
-use slotward_admin_client::client::any_bytes;
 use slotward_admin_client::output::{print_line, print_styled};
 use slotward_admin_client::progress::Progress;
 use slotward_admin_cluster::status::{Report, SentinelOptions, ShardReport};
@@ -92,27 +91,14 @@ pub(crate) struct Options {
     #[arg(long, value_name = "MILLISECONDS", default_value_t = 1)]
     pause_ms: u64,
     /// Reply timeout after which a client tries another node
-    #[arg(long, visible_alias = "patience-ms", value_name = "MILLISECONDS", default_value_t = 250)]
+    #[arg(long, value_name = "MILLISECONDS", default_value_t = 250)]
     timeout_ms: u64,
-    /// Alias of --cluster
-    #[arg(long, value_name = "HOST:PORT", hide = true)]
-    seed: Option<String>,
     #[command(flatten)]
     sentinels: SentinelOptions,
     /// Make writes wait for the in-sync replicas; losing any acknowledged write then fails the
     /// drill
     #[arg(long)]
     insync: bool,
-    /// Alias of --pass
-    #[arg(
-        id = "drill-password",
-        long = "password",
-        env = "SLOTWARD_DRILL_PASSWORD",
-        hide = true,
-        hide_env_values = true,
-        value_parser = any_bytes()
-    )]
-    password: Option<String>,
     /// Command that acts on remote nodes; the action (stop, kill, start, freeze, thaw, isolate,
     /// heal) and the address replace {action} and {node}, or are appended
     #[arg(long, value_name = "COMMAND")]
@@ -139,10 +125,7 @@ pub(crate) fn run(access: &Access, options: &Options) -> ExitCode {
 
 /// Returns whether the drill passed.
 fn drill(access: &Access, options: &Options) -> anyhow::Result<bool> {
-    let access = access.with_password(options.password.as_deref());
-    let access =
-        options.seed.iter().fold(access, |access, seed| access.with_seeds(vec![seed.clone()]));
-    let source = options.sentinels.source(&access);
+    let source = options.sentinels.source(access);
     let duration = Duration::try_from_secs_f64(options.duration).context("--duration")?;
     let give_up = Duration::from_secs(options.give_up);
     let initial_report = source.report(give_up.min(Duration::from_secs(5)))?;
@@ -160,7 +143,7 @@ fn drill(access: &Access, options: &Options) -> anyhow::Result<bool> {
             timeout: Duration::from_millis(options.timeout_ms.max(1)),
             write_interval: Duration::from_millis(options.pause_ms),
             writers: options.writers.into(),
-            setup: ConnectionSetup { access, in_sync: options.insync },
+            setup: ConnectionSetup { access: access.clone(), in_sync: options.insync },
         },
         fault: options.fault,
         shard: options.shard.clone(),

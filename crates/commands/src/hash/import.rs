@@ -22,7 +22,7 @@ const NAME: Arg = Arg::string("fieldset-name");
 /// Command table entries.
 pub(crate) const COMMANDS: &[Command] = &[HIMPORT, HSETC];
 
-/// From a draft of Redis 8.10. No release sends it, but programs written for 0.2 may use it.
+/// From a draft of Redis 8.10. No release sends it, but an AOF may contain it.
 const HSETC: Command = Command {
     keys: &[KeySpec::at(1, Access::OVERWRITE)],
     args: &[Arg::key("key"), Arg::string("field").multiple(), Arg::string("value").multiple()],

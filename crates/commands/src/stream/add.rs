@@ -264,7 +264,7 @@ pub(super) fn xadd(call: &mut Call<'_>) -> Result<(), CmdError> {
         // Redis replicates a new entry with its final ID, and a duplicate with `*`.
         let is_replayed = call.db.policy() == ExpiryPolicy::Ignore;
         match new {
-            NewId::Auto if idmp.reply_if_duplicate(call, iid, &fields)? || is_replayed => {
+            NewId::Auto if idmp.reply_if_duplicate(call, iid)? || is_replayed => {
                 return Ok(());
             }
             NewId::Auto => {}

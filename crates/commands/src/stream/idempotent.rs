@@ -60,14 +60,10 @@ impl<'a> IdmpOption<'a> {
         &self,
         call: &mut Call<'_>,
         iid: &[u8],
-        fields: &[&[u8]],
     ) -> Result<bool, CmdError> {
         let key = call.key(1);
         let now = call.now();
-        let find_entry = |stream: &Stream| {
-            let find = |iid: &[u8]| stream.idempotency()?.find(self.producer, iid, now);
-            find(iid).or_else(|| self.iid.is_none().then(|| find(&legacy_content_iid(fields)))?)
-        };
+        let find_entry = |stream: &Stream| stream.idempotency()?.find(self.producer, iid, now);
         let Some(id) = call.db.stream(&key)?.and_then(find_entry) else { return Ok(false) };
         if let Some(stream) = call.db.stream_mut(&key)? {
             stream.idempotency_mut().count_duplicate();
@@ -128,16 +124,6 @@ fn content_iid(fields: &[&[u8]]) -> Vec<u8> {
         }
     }
     [0, 1].map(|half| (sums[half] ^ xors[1 - half].rotate_left(1)).to_le_bytes()).concat()
-}
-
-/// The IID that version 0.2 recorded, which a producer may retry across an upgrade.
-fn legacy_content_iid(fields: &[&[u8]]) -> [u8; 16] {
-    let mut hash = Xxh3::new();
-    for field in fields {
-        hash.update(&(field.len() as u64).to_le_bytes());
-        hash.update(field);
-    }
-    hash.digest128().to_be_bytes()
 }
 
 /// The stream's retention time and per-producer limit. Until first use, they follow the settings.

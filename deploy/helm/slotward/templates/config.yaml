@@ -37,16 +37,6 @@ data:
 {{- include "slotward.check" . }}
 {{- $name := include "slotward.fullname" . }}
 {{- $files := (include "slotward.config" . | fromYaml).data }}
-{{- /* Pods of charts up to 0.4.0 mount this ConfigMap, so their file stays as it is until a rollout has replaced them. */}}
-{{- $installed := lookup "v1" "ConfigMap" .Release.Namespace $name }}
-{{- range $component, $file := dict "node" "slotward.conf" "sentinel" "sentinel.conf" }}
-{{- with lookup "apps/v1" "StatefulSet" $.Release.Namespace (printf "%s-%s" $name $component) }}
-{{- $isOldChart := not (dig "spec" "template" "metadata" "annotations" "slotward.dev/settings" "" .) }}
-{{- if or $isOldChart (ne (dig "status" "currentRevision" "" .) (dig "status" "updateRevision" "" .)) }}
-{{- $_ := set $files $file (dig "data" $file (get $files $file) $installed) }}
-{{- end }}
-{{- end }}
-{{- end }}
 # A record of the release's mode and restore. Pods read their settings from their own annotation.
 apiVersion: v1
 kind: ConfigMap
