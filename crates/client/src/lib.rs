@@ -1,12 +1,11 @@
 //! RESP clients: an async one for nodes and sentinels, and a [`blocking`] one for tools.
 //!
 //! Both work over any stream. The async client can hand its stream back, for example for a slot
-//! move. [`cluster`] routes the requests of either one to the nodes of a cluster.
+//! move.
 //!
 //! **Invariant:** an unresponsive server or an oversized reply results in an error.
 
 pub mod blocking;
-pub mod cluster;
 mod login;
 pub mod recall;
 pub mod refusals;

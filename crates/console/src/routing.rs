@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 
-use slotward_client::cluster::{Pipeline, Redirect, Request, Transport, route};
+use slotward_deployment::{Pipeline, Redirect, Request, Transport, route};
 use slotward_resp::{ErrorCode, Value};
 
 use crate::cluster::{Cluster, Node};

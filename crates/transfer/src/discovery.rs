@@ -2,7 +2,7 @@
 
 use std::io;
 
-use slotward_client::cluster::{Redirect, has_host_names, use_preferred_endpoints, with_host};
+use slotward_deployment::{Redirect, has_host_names, use_preferred_endpoints, with_host};
 use slotward_resp::info::field;
 use slotward_resp::{ErrorCode, Value, encode_command};
 use slotward_topology::SlotRanges;

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use serde::Serialize;
-use slotward_client::cluster::Request;
+use slotward_deployment::Request;
 use slotward_rdb::{Dialect, PlainValue, is_dump_expired};
 use slotward_resp::info::field;
 use slotward_resp::{ErrorCode, KnownError, Value};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use slotward_client::cluster::Request;
+use slotward_deployment::Request;
 use slotward_rdb::{PlainField, PlainValue};
 use slotward_resp::{ErrorCode, KnownError, Value};
 use slotward_types::UnixMillis;

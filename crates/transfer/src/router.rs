@@ -5,8 +5,8 @@ use std::collections::{BTreeSet, HashMap};
 use std::io;
 use std::time::{Duration, Instant};
 
-use slotward_client::cluster::{Pipeline, Redirect, Request, Transport, route};
 use slotward_client::{RespClient, Security};
+use slotward_deployment::{Pipeline, Redirect, Request, Transport, route};
 use slotward_resp::{ErrorCode, Value, encode_command};
 use slotward_tls::Wire;
 use slotward_types::host_port;

@@ -13,7 +13,7 @@ use std::num::NonZeroU32;
 use std::time::{Duration, Instant};
 
 use serde::Serialize;
-use slotward_client::cluster::Request;
+use slotward_deployment::Request;
 use slotward_resp::info::field;
 use slotward_resp::{ErrorCode, Value};
 use slotward_topology::SlotRanges;

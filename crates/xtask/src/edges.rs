@@ -80,11 +80,21 @@ pub(crate) const CRATES: &[Crate] = &[
     impure("auth", &["net", "encryption", "tls"]),
     impure("http", &["types", "system", "tls"]),
     impure("client", &["types", "net", "resp", "config", "tls", "topology"]),
-    impure("transfer", &["client", "rdb", "resp", "tls", "topology", "types"]),
+    impure("deployment", &["client", "resp", "tls", "topology", "types"]),
+    impure("transfer", &["deployment", "client", "rdb", "resp", "tls", "topology", "types"]),
     impure(
         "console",
         &[
-            "metrics", "transfer", "topology", "types", "resp", "config", "system", "tls", "http",
+            "deployment",
+            "metrics",
+            "transfer",
+            "topology",
+            "types",
+            "resp",
+            "config",
+            "system",
+            "tls",
+            "http",
             "client",
         ],
     ),
@@ -293,7 +303,10 @@ pub(crate) const CRATES: &[Crate] = &[
             "console",
         ],
     ),
-    impure("admin-client", &["client", "config", "resp", "system", "tls", "topology", "types"]),
+    impure(
+        "admin-client",
+        &["deployment", "client", "config", "resp", "system", "tls", "topology", "types"],
+    ),
     impure(
         "admin-cluster",
         &[
@@ -316,6 +329,7 @@ pub(crate) const CRATES: &[Crate] = &[
     impure(
         "admin-data",
         &[
+            "deployment",
             "admin-client",
             "admin-cluster",
             "backup-store",
@@ -341,6 +355,7 @@ pub(crate) const CRATES: &[Crate] = &[
     impure(
         "admin",
         &[
+            "deployment",
             "admin-client",
             "admin-cluster",
             "admin-data",

@@ -4,8 +4,8 @@ use std::collections::{BTreeSet, HashSet, VecDeque};
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
-use slotward_client::cluster::Request;
 use slotward_commands::{CommandLookup, Databases, Registry, parse_integer};
+use slotward_deployment::Request;
 use slotward_replication::Resume;
 use slotward_resp::Args;
 

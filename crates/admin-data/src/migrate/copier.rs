@@ -11,7 +11,7 @@ use std::time::Instant;
 use anyhow::bail;
 use parking_lot::Mutex;
 use slotward_admin_client::output::warn;
-use slotward_client::cluster::Request;
+use slotward_deployment::Request;
 use slotward_keyspace::{Value, ValueRef};
 use slotward_replication::Resume;
 use slotward_resp::Value as Reply;

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, anyhow};
 use slotward_admin_client::access::{Access, Topology};
 use slotward_admin_client::client::{Client, ClientError, connect_tcp, has_reply};
-use slotward_client::cluster::{Pipeline, Redirect, Request, Transport, route_blocking};
+use slotward_deployment::{Pipeline, Redirect, Request, Transport, route_blocking};
 use slotward_resp::known_error::root_cause;
 use slotward_resp::{ErrorCode, KnownError, Value};
 use slotward_types::Slot;

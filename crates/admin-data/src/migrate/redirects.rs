@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use slotward_admin_client::access::{Shard, Topology, group_topology};
 use slotward_admin_client::client::{Client, ClientError};
-use slotward_client::cluster::Redirect;
+use slotward_deployment::Redirect;
 use slotward_resp::info::field;
 use slotward_resp::{Value, encode_command};
 use slotward_topology::SlotRanges;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::bail;
 use slotward_admin_client::access::Access;
 use slotward_admin_client::client::{Client, ClientError};
-use slotward_client::cluster::{Pipeline, Queued, Redirect, Transport, route_blocking};
+use slotward_deployment::{Pipeline, Queued, Redirect, Transport, route_blocking};
 use slotward_resp::{ErrorCode, Value, encode_command};
 use slotward_transfer::NodeMemory;
 use slotward_types::{Slot, slot_of};

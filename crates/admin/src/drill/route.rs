@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use slotward_admin_client::access::Access;
 use slotward_admin_client::client::{Client, ClientError};
-use slotward_client::cluster::{Pipeline, Redirect, Transport, route_blocking};
+use slotward_deployment::{Pipeline, Redirect, Transport, route_blocking};
 use slotward_resp::{ErrorCode, Value};
 
 /// Period after a node's failure during which redirects to it are ignored.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use serde_json::{Value as Json, json};
-use slotward_client::cluster::Redirect;
+use slotward_deployment::Redirect;
 use slotward_http::{Events, Response};
 use slotward_resp::{KnownError, Value};
 use slotward_transfer::{Action, Selection, Sweep, SweepCounts};

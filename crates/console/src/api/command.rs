@@ -3,8 +3,8 @@
 use std::time::{Duration, Instant};
 
 use serde_json::{Value as Json, json};
-use slotward_client::cluster::Request;
 use slotward_config::LimitChange;
+use slotward_deployment::Request;
 use slotward_http::Response;
 use slotward_resp::Value;
 use slotward_resp::info::field;
