@@ -12,11 +12,11 @@ use anyhow::{Context, ensure};
 use clap::Args;
 use parking_lot::Mutex;
 use slotward_config::{bytes_of, text_of};
+pub use slotward_deployment::{Shard, Topology};
 use slotward_deployment::{has_host_names, use_preferred_endpoints};
-use slotward_resp::info::{field, subfield};
+use slotward_resp::info::field;
 use slotward_resp::{ErrorCode, KnownError};
 use slotward_topology::cluster_nodes::{self, NodeLine};
-use slotward_types::Slot;
 use slotward_types::host_port;
 
 use crate::client::{AllFailed, Client, ClientError, TlsOptions, any_bytes, connect_tcp};
@@ -81,49 +81,6 @@ pub struct Access {
     /// The seeds that the user has given, whatever [`Access::with_seeds`] has set since.
     #[arg(skip)]
     first_seeds: Vec<String>,
-}
-
-/// The nodes that hold the same slots.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Shard {
-    /// Inclusive slot ranges.
-    pub slots: Vec<(u16, u16)>,
-    /// The master's address.
-    pub master: String,
-    /// The replicas' addresses.
-    pub replicas: Vec<String>,
-}
-
-/// The shards, in the order of their slots.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Topology {
-    /// Whether cluster mode is enabled. If not, a single shard owns all slots.
-    pub is_cluster: bool,
-    /// The shards.
-    pub shards: Vec<Shard>,
-}
-
-impl Topology {
-    /// Fails unless every slot has a master.
-    pub fn check_full_coverage(&self) -> anyhow::Result<()> {
-        ensure!(
-            !self.shards.is_empty(),
-            "the node reports no cluster; for a group without slots, specify a data node, not a sentinel"
-        );
-        let count = |(first, last): &(u16, u16)| usize::from(last - first) + 1;
-        let owned: usize = self.shards.iter().flat_map(|shard| &shard.slots).map(count).sum();
-        ensure!(
-            owned == usize::from(Slot::COUNT),
-            "{owned} of {} slots have a master: slot coverage is incomplete",
-            Slot::COUNT
-        );
-        Ok(())
-    }
-
-    /// Returns each master's slot ranges and address.
-    pub fn owners(&self) -> impl Iterator<Item = (&[(u16, u16)], &str)> {
-        self.shards.iter().map(|shard| (&shard.slots[..], &shard.master[..]))
-    }
 }
 
 /// Reads a file that holds only a secret.
@@ -473,7 +430,7 @@ impl Access {
                         slots => use_preferred_endpoints(&mut lines, &slots?),
                     }
                 }
-                let mut cluster = cluster_topology(&lines);
+                let mut cluster = Topology::of_cluster(&lines);
                 let empty = lines.iter().filter(|line| {
                     line.has_flag("master") && !line.has_flag("fail") && line.slots.is_empty()
                 });
@@ -489,7 +446,7 @@ impl Access {
                 if field(&info, "slotward_proxied").is_some() {
                     report_relay(&address);
                 }
-                let mut group = group_topology(&address, &info)?;
+                let mut group = Topology::of_group(&address, &info)?;
                 // A node that starts while its group has no master either has no upstream or no
                 // epoch yet.
                 let has_no_epoch = field(&info, "role") == Some("master")
@@ -551,24 +508,6 @@ fn parse_nodes_from(address: &str, text: &str) -> Vec<NodeLine> {
     lines
 }
 
-fn cluster_topology(lines: &[NodeLine]) -> Topology {
-    let mut shards: Vec<Shard> = lines
-        .iter()
-        .filter(|line| line.has_flag("master") && !line.slots.is_empty())
-        .map(|master| Shard {
-            slots: master.slots.clone(),
-            master: master.address.clone(),
-            replicas: master
-                .replicas(lines)
-                .filter(|line| !line.has_flag("fail"))
-                .map(|line| line.address.clone())
-                .collect(),
-        })
-        .collect();
-    shards.sort_by_key(|shard| shard.slots[0]);
-    Topology { is_cluster: true, shards }
-}
-
 /// The master that the sentinels have on record for the group of the node at this address.
 fn last_master(client: &mut Client, address: &str) -> Option<String> {
     let status: serde_json::Value =
@@ -577,31 +516,6 @@ fn last_master(client: &mut Client, address: &str) -> Option<String> {
         status["shards"].as_array()?.iter().filter_map(|shard| shard["members"].as_array());
     let members = groups.find(|members| members.iter().any(|node| node["address"] == address))?;
     members[0]["address"].as_str().map(str::to_owned)
-}
-
-/// Whether a replica's line in `INFO` is that of a backup or a migration, which has no port.
-pub fn is_tool_link(line: &str) -> bool {
-    matches!(subfield(line, "port"), Some("0" | "-1"))
-}
-
-/// Builds the topology of a master and its replicas from the `INFO` of one of them.
-pub fn group_topology(queried: &str, info: &str) -> anyhow::Result<Topology> {
-    let get =
-        |name| field(info, name).with_context(|| format!("{queried} does not report its {name}"));
-    let slots = vec![(0, Slot::COUNT - 1)];
-    if get("role")? == "slave" {
-        let master = format!("{}:{}", get("master_host")?, get("master_port")?);
-        let shard = Shard { slots, master, replicas: vec![queried.to_owned()] };
-        return Ok(Topology { is_cluster: false, shards: vec![shard] });
-    }
-    let replicas =
-        (0..).map_while(|index| field(info, &format!("slave{index}"))).filter_map(|text| {
-            let value = |name| subfield(text, name);
-            let address = format!("{}:{}", value("ip")?, value("port")?);
-            (value("state") == Some("online") && !is_tool_link(text)).then_some(address)
-        });
-    let shard = Shard { slots, master: queried.to_owned(), replicas: replicas.collect() };
-    Ok(Topology { is_cluster: false, shards: vec![shard] })
 }
 
 #[cfg(test)]
@@ -625,18 +539,18 @@ mod tests {
             master: master.to_owned(),
             replicas: replicas.iter().map(|&text| text.to_owned()).collect(),
         };
-        let found = cluster_topology(&parse_nodes_from("x:7000", text));
+        let found = Topology::of_cluster(&parse_nodes_from("x:7000", text));
         assert_eq!(
             found.shards,
             [shard((0, 8191), "x:7000", &["h:7002"]), shard((8192, 16383), "h:7001", &[])]
         );
         let info = "role:master\r\nslave0:ip=h,port=7001,state=online,offset=1,lag=0\r\n\
                     slave1:ip=h,port=7002,state=send_bulk,offset=1,lag=0\r\n";
-        let found = group_topology("x:1", info).unwrap();
+        let found = Topology::of_group("x:1", info).unwrap();
         assert_eq!(found.shards, [shard((0, 16383), "x:1", &["h:7001"])]);
         let info = "role:slave\r\nmaster_host:h\r\nmaster_port:7\r\n";
         assert_eq!(
-            group_topology("x:1", info).unwrap().shards,
+            Topology::of_group("x:1", info).unwrap().shards,
             [shard((0, 16383), "h:7", &["x:1"])]
         );
     }

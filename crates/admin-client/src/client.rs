@@ -8,7 +8,7 @@ use std::time::Duration;
 use clap::builder::{BoolishValueParser, OsStringValueParser, TypedValueParser};
 pub use slotward_client::blocking::{Client, ClientError, Stream, connect_tcp};
 use slotward_config::text_of;
-use slotward_resp::{ErrorCode, KnownError};
+use slotward_resp::{ErrorCode, KnownError, Value};
 use slotward_tls::TlsClient;
 use slotward_types::host_port;
 
@@ -40,6 +40,31 @@ pub fn has_code(error: &anyhow::Error, code: ErrorCode) -> bool {
 /// Whether an error goes back to an error reply that reports this condition.
 pub fn is_known(error: &anyhow::Error, known: KnownError) -> bool {
     has_reply(error, &|reply| known.matches(reply))
+}
+
+/// Sends encoded commands and reads `count` replies. Error replies are values.
+pub fn exchange(
+    client: &mut Client,
+    commands: &[u8],
+    count: usize,
+) -> Result<Vec<Value>, ClientError> {
+    client.send(commands)?;
+    (0..count).map(|_| client.receive_value()).collect()
+}
+
+/// Converts the failure of a call to a deployment, so that its cause is a [`ClientError`] wherever a
+/// node is at fault.
+pub fn call_failure(error: slotward_deployment::Error<ClientError>) -> anyhow::Error {
+    use slotward_deployment::Error::{Connector, NoMaster, Refused, Select};
+    match error {
+        Connector(error) => error.into(),
+        NoMaster(slot) => anyhow::anyhow!("slot {slot} has no master"),
+        Select { db, refusal } => {
+            anyhow::Error::from(ClientError::ErrorReply(refusal.address, refusal.text))
+                .context(format!("cannot use database {db}"))
+        }
+        Refused(refusal) => ClientError::ErrorReply(refusal.address, refusal.text).into(),
+    }
 }
 
 /// Has a node write these settings to its configuration file. The other lines may have edits that

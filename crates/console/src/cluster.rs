@@ -1,9 +1,9 @@
 //! The topology, as reported by the sentinels or, without sentinels, by the nodes.
 
 use serde_json::{Value as Json, json};
+use slotward_deployment::Topology;
 use slotward_resp::info::subfield;
 use slotward_topology::cluster_nodes;
-use slotward_transfer::Master;
 use slotward_types::Slot;
 
 use crate::info::Info;
@@ -228,10 +228,10 @@ impl Cluster {
     }
 
     /// Builds the topology from probed slot owners.
-    pub(crate) fn from_masters(masters: Vec<Master>) -> Cluster {
+    pub(crate) fn from_masters(topology: Topology) -> Cluster {
         let mut cluster = Cluster { mode: Mode::Cluster, is_probed: true, ..Cluster::empty() };
-        for Master { address, slots } in masters {
-            let Some(address) = Address::parse(&address) else { continue };
+        for slotward_deployment::Shard { master, slots, .. } in topology.shards {
+            let Some(address) = Address::parse(&master) else { continue };
             let mut single = Cluster::from_master_info(&Info::default(), &address);
             cluster.shards.push(Shard { slots, ..single.shards.remove(0) });
             cluster.nodes.append(&mut single.nodes);

@@ -1,23 +1,23 @@
-//! Routes a session's commands with the common cluster client.
+//! Routes a session's commands over connections that it borrows from the session's pool.
 
-use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 
-use slotward_deployment::{Pipeline, Redirect, Request, Transport, route};
+use slotward_deployment::{Connector, Deployment, Error, Policy, Redirect, Request};
 use slotward_resp::{ErrorCode, Value};
 
 use crate::cluster::{Cluster, Node};
 use crate::fault::ApiError;
-use crate::link::{Address, KeyLink};
-use crate::user_client::UserClient;
+use crate::link::{Address, KeyLink, NodeClient};
+use crate::user_client::{UserClient, exchange};
 
 /// Time for the target of a slot move to learn of it.
 const ASK_DELAY: Duration = Duration::from_millis(5);
 
 /// The route of one API request's commands.
-pub(crate) struct Route<'c> {
-    client: &'c UserClient,
+#[derive(Clone)]
+pub(crate) struct Route {
+    client: UserClient,
     cluster: Arc<Cluster>,
     /// Whether the topology was fetched after the last replies.
     is_fresh: bool,
@@ -29,13 +29,14 @@ pub(crate) struct Route<'c> {
     pub(crate) reuses_links: bool,
 }
 
-impl<'c> Route<'c> {
+impl Route {
     /// A route that starts at `node`.
-    pub(crate) fn new(client: &'c UserClient, cluster: Arc<Cluster>, node: Node) -> Route<'c> {
+    pub(crate) fn new(client: &UserClient, cluster: Arc<Cluster>, node: Node) -> Route {
+        let client = client.clone();
         Route { client, cluster, is_fresh: false, node, is_asking: false, reuses_links: true }
     }
 
-    async fn to_owner(client: &'c UserClient, key: &[u8]) -> Result<Route<'c>, ApiError> {
+    async fn to_owner(client: &UserClient, key: &[u8]) -> Result<Route, ApiError> {
         let cluster = client.cluster().await?;
         let owner = cluster.owner(key)?.clone();
         Ok(Route::new(client, cluster, owner))
@@ -43,7 +44,22 @@ impl<'c> Route<'c> {
 
     /// Runs the requests. Error replies other than redirects are returned as values.
     pub(crate) async fn run(&mut self, requests: &[Request]) -> Result<Vec<Value>, ApiError> {
-        let replies = route(self, requests).await?;
+        let start = self.node.address.to_string();
+        let mut deployment = Deployment::new(self.clone(), Policy::default());
+        let replies = deployment.run_at(&start, requests).await;
+        if self.reuses_links {
+            for (_, PooledLink { address, link }) in deployment.take_links() {
+                self.client.return_link(&address, link);
+            }
+        }
+        *self = deployment.connector;
+        let replies = replies.map_err(|error| match error {
+            Error::Connector(error) => error,
+            Error::NoMaster(slot) => ApiError::Node(format!("no node serves slot {slot}")),
+            Error::Select { refusal, .. } | Error::Refused(refusal) => {
+                ApiError::from_reply(refusal.text)
+            }
+        })?;
         if replies.iter().filter_map(Value::error_code).any(ErrorCode::is_redirect) {
             return Err(ApiError::Node("the key's slot is being moved: try again".to_owned()));
         }
@@ -51,31 +67,36 @@ impl<'c> Route<'c> {
     }
 }
 
-impl Transport for Route<'_> {
-    type Request = Request;
+/// A connection that a route has taken from the session's pool.
+pub(crate) struct PooledLink {
+    address: Address,
+    link: NodeClient,
+}
+
+impl Connector for Route {
+    type Link = PooledLink;
     type Error = ApiError;
 
-    fn owner(&self, _: &Request) -> Result<Cow<'_, str>, ApiError> {
-        Ok(self.node.address.to_string().into())
+    async fn open(&mut self, address: &str) -> Result<PooledLink, ApiError> {
+        let address = Address::parse(address)
+            .ok_or_else(|| ApiError::Node(format!("{address} is not a valid address")))?;
+        let link = self.client.link(&address).await?;
+        Ok(PooledLink { address, link })
     }
 
-    async fn send(&mut self, pipelines: &[Pipeline<'_, Request>]) -> Result<Vec<Value>, ApiError> {
+    async fn exchange(
+        &mut self,
+        _: &str,
+        pooled: &mut PooledLink,
+        commands: &[u8],
+        count: usize,
+    ) -> Result<Vec<Value>, ApiError> {
         self.is_fresh = false;
-        let mut outcomes = Vec::new();
-        for pipeline in pipelines {
-            let address = Address::parse(&pipeline.address).ok_or_else(|| {
-                ApiError::Node(format!("{} is not a valid address", pipeline.address))
-            })?;
-            let bytes = pipeline.encode();
-            let count = pipeline.reply_count();
-            let replies = self.client.exchange(&address, &bytes, count, self.reuses_links).await?;
-            outcomes.extend(pipeline.outcomes(replies));
-        }
-        Ok(outcomes)
+        exchange(&pooled.address, &mut pooled.link, commands, count).await
     }
 
     /// The user's password goes only to nodes of the topology, whatever address a reply names.
-    async fn follow(&mut self, redirect: Redirect) -> Result<Option<String>, ApiError> {
+    async fn follow(&mut self, redirect: &Redirect) -> Result<Option<String>, ApiError> {
         let named = Address::parse(&redirect.address);
         let find = |cluster: &Cluster| cluster.node_at(named.as_ref()?).cloned();
         if !self.is_fresh {

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use serde_json::Value as Json;
+use slotward_deployment::discovery::probe_masters;
 use slotward_resp::{ErrorCode, KnownError, Value, encode_command};
-use slotward_transfer::probe_masters;
 use slotward_types::slot_of;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
@@ -224,25 +224,9 @@ impl UserClient {
         for words in commands {
             encode_command(&mut bytes, words.iter().copied());
         }
-        self.exchange(address, &bytes, commands.len(), true).await
-    }
-
-    /// Sends encoded commands and reads `count` replies. Unless `reuses_link`, the connection is
-    /// closed afterwards.
-    pub(crate) async fn exchange(
-        &self,
-        address: &Address,
-        bytes: &[u8],
-        count: usize,
-        reuses_link: bool,
-    ) -> Result<Vec<Value>, ApiError> {
         let mut link = self.link(address).await?;
-        let exchange = timeout(REPLY_TIMEOUT, link.pipeline(bytes, count)).await;
-        let replies = exchange.map_err(std::io::Error::from).flatten();
-        let replies = replies.map_err(|error| node_error(address, error))?;
-        if reuses_link {
-            self.return_link(address, link);
-        }
+        let replies = exchange(address, &mut link, &bytes, commands.len()).await?;
+        self.return_link(address, link);
         Ok(replies)
     }
 
@@ -295,6 +279,17 @@ impl Cluster {
         let owner = shard.and_then(|shard| self.node(&shard.master));
         owner.ok_or_else(|| ApiError::Node(format!("no node serves slot {slot}")))
     }
+}
+
+/// Sends encoded commands and reads `count` replies.
+pub(crate) async fn exchange(
+    address: &Address,
+    link: &mut NodeClient,
+    commands: &[u8],
+    count: usize,
+) -> Result<Vec<Value>, ApiError> {
+    let replies = timeout(REPLY_TIMEOUT, link.pipeline(commands, count)).await;
+    replies.map_err(std::io::Error::from).flatten().map_err(|error| node_error(address, error))
 }
 
 pub(crate) fn node_error(address: &Address, error: std::io::Error) -> ApiError {

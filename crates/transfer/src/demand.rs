@@ -41,8 +41,8 @@ impl Demand {
                 // Also if the user may not ask.
                 None => bytes,
             };
-            let master = router.master_of(slot_of(&key).get())?;
-            *self.growth.entry(master.clone()).or_default() += growth;
+            let master = router.master_of(slot_of(&key))?;
+            *self.growth.entry(master.to_owned()).or_default() += growth;
         }
         Ok(())
     }

@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 
 use serde::Serialize;
+use slotward_deployment::discovery::lookup;
 use slotward_resp::info::{field, fields};
 use slotward_resp::{ErrorCode, KnownError, Value};
 use slotward_types::slot_of;
@@ -12,7 +13,7 @@ use crate::frame::{HEADER, TRAILER};
 use crate::import::evicted_keys;
 use crate::memory::NodeMemory;
 use crate::record::{Content, Expiry, Record};
-use crate::router::{Router, checked, key_command, lookup};
+use crate::router::{Router, checked, key_command};
 use crate::scan::{Scan, Selection};
 use crate::{Error, read};
 
@@ -119,7 +120,7 @@ impl Exporter {
 
     /// Whether other databases are known to hold keys.
     pub async fn has_other_databases(&mut self) -> bool {
-        let own = format!("db{}", self.router.endpoint.db);
+        let own = format!("db{}", self.router.endpoint().db);
         let infos = self.router.broadcast(&[b"INFO", b"keyspace"]).await.unwrap_or_default();
         infos.iter().filter_map(Value::as_str).flat_map(fields).any(|(name, _)| name != own)
     }
@@ -178,11 +179,11 @@ impl Exporter {
                 continue;
             }
             let bytes = replies[1].as_integer().map_or(UNKNOWN_VALUE_BYTES, |bytes| bytes as usize);
-            if bytes > self.router.endpoint.value_bytes_max {
+            if bytes > self.router.endpoint().value_bytes_max {
                 return Err(Error::TooLarge(key));
             }
             if self.guards_caches && bytes > CHUNK_BYTES {
-                let master = self.router.master_of(slot_of(&key).get())?.clone();
+                let master = self.router.master_of(slot_of(&key))?.to_owned();
                 self.router.memory(&master).await?.check(bytes as u64)?;
             }
             self.queue.push_back(QueuedKey { key, type_name, bytes });

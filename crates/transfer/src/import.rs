@@ -6,6 +6,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use serde::Serialize;
 use slotward_deployment::Request;
+use slotward_deployment::discovery::lookup;
 use slotward_rdb::{Dialect, PlainValue, is_dump_expired};
 use slotward_resp::info::field;
 use slotward_resp::{ErrorCode, KnownError, Value};
@@ -16,7 +17,7 @@ use crate::decode::decode;
 use crate::demand::Demand;
 use crate::memory::NodeMemory;
 use crate::record::{Content, Expiry, Record, Rule};
-use crate::router::{Router, key_command, lookup};
+use crate::router::{Router, key_command};
 
 const BATCH_BYTES: usize = 1 << 20;
 const BATCH_LINES: usize = 1000;

@@ -9,7 +9,6 @@
 
 mod decode;
 mod demand;
-mod discovery;
 mod encode;
 mod export;
 mod frame;
@@ -21,7 +20,6 @@ mod router;
 mod scan;
 mod sweep;
 
-pub use discovery::{Master, probe_masters};
 pub use export::{ExportCounts, Exporter};
 pub use frame::LineParser;
 pub use import::{ImportCounts, Importer, Line};

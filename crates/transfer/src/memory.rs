@@ -111,7 +111,7 @@ impl NodeMemory {
 pub fn parse_slot_stats(reply: &Value, metric: &str) -> Option<Vec<(Slot, u64)>> {
     let lines = reply.as_array()?.iter().map(|line| {
         let [slot, metrics] = line.as_array()? else { return None };
-        let value = crate::router::lookup(metrics, metric)?.as_integer()?;
+        let value = slotward_deployment::discovery::lookup(metrics, metric)?.as_integer()?;
         let slot = Slot::new(u64::try_from(slot.as_integer()?).ok()?).ok()?;
         Some((slot, u64::try_from(value).ok()?))
     });

@@ -3,13 +3,14 @@
 use std::collections::BTreeSet;
 
 use slotward_deployment::Request;
+use slotward_deployment::discovery::lookup;
 use slotward_rdb::{PlainField, PlainValue};
 use slotward_resp::{ErrorCode, KnownError, Value};
 use slotward_types::UnixMillis;
 
 use crate::Error;
 use crate::record::{Content, Record, Rule};
-use crate::router::{Router, checked, key_command, lookup};
+use crate::router::{Router, checked, key_command};
 
 /// Maximum number of fields in one `HPEXPIRETIME`.
 const FIELDS_PER_COMMAND: usize = 1000;

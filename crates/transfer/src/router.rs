@@ -1,19 +1,17 @@
-//! The connections to the masters of a deployment.
+//! How a transfer connects to a deployment, and which of its commands it repeats.
 
-use std::borrow::Cow;
-use std::collections::{BTreeSet, HashMap};
 use std::io;
 use std::time::{Duration, Instant};
 
 use slotward_client::{RespClient, Security};
-use slotward_deployment::{Pipeline, Redirect, Request, Transport, route};
+use slotward_deployment::discovery::{DiscoveryError, discover};
+use slotward_deployment::{Connector, Deployment, Policy, Redirect, Request, Topology};
 use slotward_resp::{ErrorCode, Value, encode_command};
 use slotward_tls::Wire;
-use slotward_types::host_port;
+use slotward_types::{Slot, host_port};
 use tokio::time::{sleep, timeout};
 
 use crate::Error;
-use crate::discovery::{Layout, discover};
 use crate::memory::NodeMemory;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -26,7 +24,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// Below the shortest idle `timeout` of a server.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(300);
 
-pub(crate) type Link = RespClient<Wire>;
+type Link = RespClient<Wire>;
 
 /// How to connect to a deployment.
 #[derive(Clone)]
@@ -52,12 +50,11 @@ pub(crate) fn key_command(name: &str, key: &[u8], arguments: &[&[u8]]) -> Reques
 
 /// Connections to the masters of a deployment.
 pub struct Router {
-    pub(crate) endpoint: Endpoint,
-    pub(crate) layout: Layout,
-    /// With the time of their last use.
-    links: HashMap<String, (Link, Instant)>,
-    /// The nodes to which a connection has broken.
-    pub(crate) broken: BTreeSet<String>,
+    pub(crate) deployment: Deployment<TransferConnector>,
+}
+
+pub(crate) struct TransferConnector {
+    endpoint: Endpoint,
     pub(crate) reply_timeout: Duration,
 }
 
@@ -67,44 +64,40 @@ impl Router {
     /// # Errors
     /// If no seed is reachable, or the login fails.
     pub async fn connect(endpoint: Endpoint) -> Result<Router, Error> {
-        let mut router = Router {
-            endpoint,
-            layout: Layout::default(),
-            links: HashMap::new(),
-            broken: BTreeSet::new(),
-            reply_timeout: REPLY_TIMEOUT,
+        let connector = TransferConnector { endpoint, reply_timeout: REPLY_TIMEOUT };
+        let policy = Policy {
+            retry_timeout: RETRY_TIMEOUT,
+            keepalive: Some(KEEPALIVE_INTERVAL),
+            ..Policy::default()
         };
+        let mut router = Router { deployment: Deployment::new(connector, policy) };
         router.refresh().await?;
         Ok(router)
     }
 
     pub(crate) async fn refresh(&mut self) -> Result<(), Error> {
-        let mut failure = Error::Unavailable("no node is specified".to_owned());
-        for address in [self.masters(), self.endpoint.seeds.clone()].concat() {
-            let attempt =
-                async { discover(&mut self.endpoint.log_in(&address).await?, &address).await };
-            match timeout(2 * CONNECT_TIMEOUT, attempt).await {
-                Ok(Ok(layout)) => {
-                    self.layout = layout;
-                    return Ok(());
-                }
-                Ok(Err(error @ Error::Reply(_))) => return Err(error),
-                Ok(Err(error)) => failure = error,
-                Err(elapsed) => failure = Error::Connection(address, elapsed.into()),
-            }
-        }
-        Err(failure)
+        let topology = self.endpoint().discover(self.topology()).await?;
+        self.deployment.set_topology(topology);
+        Ok(())
+    }
+
+    pub(crate) fn endpoint(&self) -> &Endpoint {
+        &self.deployment.connector.endpoint
+    }
+
+    pub(crate) fn topology(&self) -> &Topology {
+        self.deployment.topology()
     }
 
     pub(crate) fn masters(&self) -> Vec<String> {
-        self.layout.masters.iter().map(|master| master.address.clone()).collect()
+        self.topology().masters()
     }
 
     /// Sends a command to one node. An error reply is returned as a value.
     pub(crate) async fn call(&mut self, address: &str, words: &[&[u8]]) -> Result<Value, Error> {
         let mut bytes = Vec::new();
         encode_command(&mut bytes, words.iter().copied());
-        Ok(self.exchange(address, &bytes, 1).await?.remove(0))
+        Ok(self.exchange(address, bytes, 1).await?.remove(0))
     }
 
     /// Sends a command to every master.
@@ -159,7 +152,7 @@ impl Router {
 
     /// Runs each command at most once. Redirects may change their order.
     pub(crate) async fn run(&mut self, requests: &[Request]) -> Result<Vec<Value>, Error> {
-        let replies = route(self, requests).await?;
+        let replies = self.deployment.run(self.endpoint().db, requests).await?;
         for reply in &replies {
             if let Value::Error(text) = reply
                 && ErrorCode::of(text).is_retryable()
@@ -170,39 +163,54 @@ impl Router {
         Ok(replies)
     }
 
-    /// Reconnecting later instead would hide that a master has restarted.
-    async fn ping_idle_links(&mut self) -> Result<(), Error> {
-        for address in self.masters() {
-            if self.links.get(&address).is_some_and(|(_, used)| used.elapsed() > KEEPALIVE_INTERVAL)
-            {
-                self.call(&address, &[b"PING"]).await?;
-            }
-        }
-        Ok(())
-    }
-
-    pub(crate) fn master_of(&self, slot: u16) -> Result<&String, Error> {
-        let has_slot = |&(first, last): &(u16, u16)| (first..=last).contains(&slot);
-        let owner = self.layout.masters.iter().find(|master| master.slots.iter().any(has_slot));
-        owner
-            .map(|master| &master.address)
-            .ok_or_else(|| Error::Unavailable(format!("slot {slot} has no master")))
+    pub(crate) fn master_of(&self, slot: Slot) -> Result<&str, Error> {
+        self.deployment.master_of(slot).ok_or_else(|| no_master(slot))
     }
 
     /// Sends encoded commands to one node, and reads `count` replies.
     pub(crate) async fn exchange(
         &mut self,
         address: &str,
-        bytes: &[u8],
+        commands: Vec<u8>,
         count: usize,
     ) -> Result<Vec<Value>, Error> {
-        let mut link = match self.links.remove(address) {
-            Some((link, _)) => link,
-            None => self.endpoint.open_database(address).await?,
-        };
-        let replies = timeout(self.reply_timeout, link.pipeline(bytes, count)).await;
+        self.deployment.link_in(address, self.endpoint().db).await?;
+        self.deployment.exchange(address, commands, count).await
+    }
+}
+
+fn no_master(slot: Slot) -> Error {
+    Error::Unavailable(format!("slot {slot} has no master"))
+}
+
+impl From<slotward_deployment::Error<Error>> for Error {
+    fn from(error: slotward_deployment::Error<Error>) -> Error {
+        use slotward_deployment::Error::{Connector, NoMaster, Refused, Select};
+        match error {
+            Connector(error) => error,
+            NoMaster(slot) => no_master(slot),
+            Select { refusal, .. } | Refused(refusal) => Error::Reply(refusal.text),
+        }
+    }
+}
+
+impl Connector for TransferConnector {
+    type Link = Link;
+    type Error = Error;
+
+    async fn open(&mut self, address: &str) -> Result<Link, Error> {
+        self.endpoint.log_in(address).await
+    }
+
+    async fn exchange(
+        &mut self,
+        address: &str,
+        link: &mut Link,
+        commands: &[u8],
+        count: usize,
+    ) -> Result<Vec<Value>, Error> {
+        let replies = timeout(self.reply_timeout, link.pipeline(commands, count)).await;
         let replies = replies.map_err(io::Error::from).flatten().map_err(|error| {
-            self.broken.insert(address.to_owned());
             let is_closed = error.kind() == io::ErrorKind::UnexpectedEof;
             let error =
                 if is_closed { io::Error::other("the connection was closed") } else { error };
@@ -211,47 +219,47 @@ impl Router {
         if replies.first().and_then(Value::error_code) == Some(ErrorCode::NoAuth) {
             return Err(Error::Reply(format!("NOAUTH {address} requires a password")));
         }
-        self.links.insert(address.to_owned(), (link, Instant::now()));
         Ok(replies)
-    }
-}
-
-impl Transport for Router {
-    type Request = Request;
-    type Error = Error;
-
-    fn owner(&self, request: &Request) -> Result<Cow<'_, str>, Error> {
-        self.master_of(request.slot().get()).map(Cow::from)
-    }
-
-    async fn send(&mut self, pipelines: &[Pipeline<'_, Request>]) -> Result<Vec<Value>, Error> {
-        self.ping_idle_links().await?;
-        let mut outcomes = Vec::new();
-        for pipeline in pipelines {
-            let bytes = pipeline.encode();
-            let replies = self.exchange(&pipeline.address, &bytes, pipeline.reply_count()).await?;
-            outcomes.extend(pipeline.outcomes(replies));
-        }
-        Ok(outcomes)
     }
 
     /// `MOVED` leads to a refresh instead. Commands for all masters, such as `WAIT`, must use the
-    /// same connections as the writes, so the layout has to name the new owner.
-    async fn follow(&mut self, redirect: Redirect) -> Result<Option<String>, Error> {
-        Ok(redirect.is_ask.then_some(redirect.address))
+    /// same connections as the writes, so the topology has to name the new owner.
+    async fn follow(&mut self, redirect: &Redirect) -> Result<Option<String>, Error> {
+        Ok(redirect.is_ask.then(|| redirect.address.clone()))
     }
 
-    fn retry_timeout(&self) -> Duration {
-        RETRY_TIMEOUT
-    }
-
-    async fn prepare_retry(&mut self, delay: Duration) -> Result<(), Error> {
+    async fn prepare_retry(
+        &mut self,
+        delay: Duration,
+        known: &Topology,
+    ) -> Result<Option<Topology>, Error> {
         sleep(delay).await;
-        self.refresh().await
+        self.endpoint.discover(known).await.map(Some)
     }
 }
 
 impl Endpoint {
+    /// Asks the known masters, then the seeds, until one of them answers.
+    async fn discover(&self, known: &Topology) -> Result<Topology, Error> {
+        let mut failure = Error::Unavailable("no node is specified".to_owned());
+        for address in [known.masters(), self.seeds.clone()].concat() {
+            match timeout(2 * CONNECT_TIMEOUT, self.discover_at(&address)).await {
+                Ok(outcome @ (Ok(_) | Err(Error::Reply(_)))) => return outcome,
+                Ok(Err(error)) => failure = error,
+                Err(elapsed) => failure = Error::Connection(address.clone(), elapsed.into()),
+            }
+        }
+        Err(failure)
+    }
+
+    async fn discover_at(&self, address: &str) -> Result<Topology, Error> {
+        discover(&mut self.log_in(address).await?, address).await.map_err(|error| match error {
+            DiscoveryError::Io(error) => Error::Connection(address.to_owned(), error),
+            DiscoveryError::Reply(text) => Error::Reply(text),
+            DiscoveryError::NoSingleMaster(_) => Error::Unavailable(error.to_string()),
+        })
+    }
+
     async fn log_in(&self, address: &str) -> Result<Link, Error> {
         let broken = |error| Error::Connection(address.to_owned(), error);
         let (host, port) = host_port::parse(address)
@@ -268,15 +276,6 @@ impl Endpoint {
         link.request(slotward_client::NAME_TOOL).await.map_err(broken)?;
         Ok(link)
     }
-
-    async fn open_database(&self, address: &str) -> Result<Link, Error> {
-        let mut link = self.log_in(address).await?;
-        if self.db != 0 {
-            let reply = link.request(&["SELECT", &self.db.to_string()]).await;
-            checked(reply.map_err(|error| Error::Connection(address.to_owned(), error))?)?;
-        }
-        Ok(link)
-    }
 }
 
 pub(crate) fn checked(reply: Value) -> Result<Value, Error> {
@@ -284,10 +283,4 @@ pub(crate) fn checked(reply: Value) -> Result<Value, Error> {
         Value::Error(text) => Err(Error::Reply(text)),
         reply => Ok(reply),
     }
-}
-
-/// Looks up a name in an array of alternating names and values.
-pub(crate) fn lookup<'v>(reply: &'v Value, name: &str) -> Option<&'v Value> {
-    let mut pairs = reply.as_array()?.as_chunks::<2>().0.iter();
-    pairs.find(|pair| pair[0].as_str() == Some(name)).map(|pair| &pair[1])
 }

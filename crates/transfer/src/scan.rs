@@ -2,12 +2,12 @@
 
 use std::collections::VecDeque;
 
+use slotward_deployment::{Shard, probe};
 use slotward_resp::{ErrorCode, Value, encode_command};
 use slotward_topology::{SlotRanges, cluster_nodes};
-use slotward_types::{Slot, glob_match, tag_of};
+use slotward_types::{Slot, glob_match};
 
 use crate::Error;
-use crate::discovery::Master;
 use crate::router::{Router, checked, key_command};
 
 /// The keys that one call examines.
@@ -37,21 +37,21 @@ pub(crate) struct Scan {
 enum Method {
     /// `CLUSTERSCAN` follows slots through failovers and moves, but misses keys that have migrated
     /// one by one. So the slots that have moved since `masters` was read are scanned `again`.
-    BySlot { masters: Vec<Master>, again: Vec<Slot> },
+    BySlot { masters: Vec<Shard>, again: Vec<Slot> },
     /// The same for all slots or for one, and the caller looks out for migrating slots.
     Unchecked(Option<Slot>),
     /// `SCAN` on each master requires an unchanged topology.
-    ByNode { masters: Vec<Master>, index: usize },
+    ByNode { masters: Vec<Shard>, index: usize },
 }
 
 impl Scan {
     pub(crate) async fn start(router: &mut Router, selection: Selection) -> Result<Scan, Error> {
-        let mut method = Method::ByNode { masters: router.layout.masters.clone(), index: 0 };
-        if router.layout.is_cluster && matches!(selection, Selection::Matching { .. }) {
+        let mut method = Method::ByNode { masters: router.topology().shards.clone(), index: 0 };
+        if router.topology().is_cluster && matches!(selection, Selection::Matching { .. }) {
             check_slots(router).await?;
             if has_cluster_scan(router).await? {
                 method =
-                    Method::BySlot { masters: router.layout.masters.clone(), again: Vec::new() };
+                    Method::BySlot { masters: router.topology().shards.clone(), again: Vec::new() };
             }
         }
         Ok(Scan { selection, cursor: b"0".to_vec(), method, is_finished: false })
@@ -69,10 +69,12 @@ impl Scan {
             method,
             is_finished: false,
         };
-        if !router.layout.is_cluster || !has_cluster_scan(router).await? {
-            return Ok(
-                [scan(Method::ByNode { masters: router.layout.masters.clone(), index: 0 })].into()
-            );
+        if !router.topology().is_cluster || !has_cluster_scan(router).await? {
+            return Ok([scan(Method::ByNode {
+                masters: router.topology().shards.clone(),
+                index: 0,
+            })]
+            .into());
         }
         Ok(match *slots == SlotRanges::full() {
             true => [scan(Method::Unchecked(None))].into(),
@@ -127,7 +129,7 @@ impl Scan {
             }
             Method::ByNode { masters, index } => {
                 let words = [&[&b"SCAN"[..], &self.cursor], &options[..]].concat();
-                router.call(&masters[*index].address, &words).await?
+                router.call(&masters[*index].master, &words).await?
             }
         })?;
         let Some([Value::Bulk(cursor), Value::Array(keys)]) = reply.as_array() else {
@@ -150,20 +152,20 @@ impl Scan {
                     check_slots(router).await?;
                     // A migration that has ended just before the check shows only now.
                     router.refresh().await?;
-                    let before = std::mem::replace(masters, router.layout.masters.clone());
+                    let before = std::mem::replace(masters, router.topology().shards.clone());
                     *again = moved_slots(&before, masters).slots().collect();
                     self.is_finished = again.is_empty();
                 }
             }
             Method::ByNode { masters, index } => {
                 router.refresh().await?;
-                if *masters != router.layout.masters || !router.broken.is_empty() {
+                if *masters != router.topology().shards || !router.deployment.broken().is_empty() {
                     let why = "a master or its slots changed, so the scan may have missed keys: try again";
                     return Err(Error::Unavailable(why.to_owned()));
                 }
                 *index += 1;
                 self.is_finished = *index == masters.len();
-                if router.layout.is_cluster {
+                if router.topology().is_cluster {
                     check_slots(router).await?;
                 }
             }
@@ -172,10 +174,10 @@ impl Scan {
     }
 }
 
-fn moved_slots(before: &[Master], now: &[Master]) -> SlotRanges {
+fn moved_slots(before: &[Shard], now: &[Shard]) -> SlotRanges {
     let mut moved = SlotRanges::full();
     for old in before {
-        if let Some(new) = now.iter().find(|new| new.address == old.address) {
+        if let Some(new) = now.iter().find(|new| new.master == old.master) {
             moved.remove(&old.slot_ranges().intersection(&new.slot_ranges()));
         }
     }
@@ -200,10 +202,10 @@ pub(crate) fn migrating_error(slot: Slot) -> Error {
 
 /// The slots whose keys may be on two masters. Fails if a slot has none.
 pub(crate) async fn migrating_slots(router: &mut Router) -> Result<SlotRanges, Error> {
-    if !router.layout.is_cluster {
+    if !router.topology().is_cluster {
         return Ok(SlotRanges::new());
     }
-    (0..Slot::COUNT).try_for_each(|slot| router.master_of(slot).map(drop))?;
+    Slot::all().try_for_each(|slot| router.master_of(slot).map(drop))?;
     let replies = router.broadcast(&[b"CLUSTER", b"NODES"]).await?;
     if replies.iter().any(|reply| reply.error_code().is_some()) {
         return probe_migrating(router).await;
@@ -217,10 +219,10 @@ pub(crate) async fn migrating_slots(router: &mut Router) -> Result<SlotRanges, E
 /// missing key get `ASK`.
 async fn probe_migrating(router: &mut Router) -> Result<SlotRanges, Error> {
     let mut migrating = SlotRanges::new();
-    let key_in = |slot| format!("{{{}}}:slotward-export-probe", tag_of(slot));
-    for master in router.layout.masters.clone() {
-        let slots: Vec<Slot> = master.slot_ranges().slots().collect();
-        let address = master.address;
+    let key_in = |slot| probe::key(slot, ":slotward-export-probe");
+    for shard in router.topology().shards.clone() {
+        let slots: Vec<Slot> = shard.slot_ranges().slots().collect();
+        let address = shard.master;
         let Some(first) = slots.first() else { continue };
         // A user who is limited to some keys would fill the ACL log with denials.
         let trial = router.call(&address, &[b"TYPE", key_in(*first).as_bytes()]).await?;
@@ -231,7 +233,7 @@ async fn probe_migrating(router: &mut Router) -> Result<SlotRanges, Error> {
         for slot in &slots {
             encode_command(&mut commands, [&b"TYPE"[..], key_in(*slot).as_bytes()]);
         }
-        let replies = router.exchange(&address, &commands, slots.len()).await?;
+        let replies = router.exchange(&address, commands, slots.len()).await?;
         let is_ask = |reply: &Value| reply.error_code() == Some(ErrorCode::Ask);
         for (slot, _) in slots.iter().zip(&replies).filter(|(_, reply)| is_ask(reply)) {
             migrating.insert(*slot);

@@ -13,14 +13,13 @@ use std::num::NonZeroU32;
 use std::time::{Duration, Instant};
 
 use serde::Serialize;
-use slotward_deployment::Request;
+use slotward_deployment::{Request, Shard};
 use slotward_resp::info::field;
 use slotward_resp::{ErrorCode, Value};
 use slotward_topology::SlotRanges;
 use tokio::time::sleep;
 
 use crate::Error;
-use crate::discovery::Master;
 use crate::export::is_key_denied;
 use crate::router::{Router, checked, key_command};
 use crate::scan::{self, Scan, Selection};
@@ -82,7 +81,7 @@ pub struct SweepCounts {
 struct Pass {
     slots: SlotRanges,
     /// The layout at its start.
-    masters: Vec<Master>,
+    masters: Vec<Shard>,
     /// The slots that were migrating at its start.
     migrating: SlotRanges,
     scans: VecDeque<Scan>,
@@ -114,7 +113,7 @@ impl Sweep {
         action: Action,
         keys_per_second: Option<NonZeroU32>,
     ) -> Sweep {
-        router.reply_timeout = REPLY_TIMEOUT;
+        router.deployment.connector.reply_timeout = REPLY_TIMEOUT;
         Sweep {
             router,
             selection,
@@ -198,10 +197,10 @@ impl Sweep {
         let router = &mut self.router;
         router.refresh().await?;
         let migrating = scan::migrating_slots(router).await?;
-        router.broken.clear();
+        router.deployment.forget_broken();
         let scans = Scan::of_slots(router, &self.selection, &self.remaining).await?;
         let slots = std::mem::take(&mut self.remaining);
-        Ok(Pass { slots, masters: router.layout.masters.clone(), migrating, scans })
+        Ok(Pass { slots, masters: router.topology().shards.clone(), migrating, scans })
     }
 
     /// Finds the slots that need another pass.
@@ -222,8 +221,8 @@ impl Sweep {
         self.remaining = migrating.clone();
         for before in &pass.masters {
             let mut slots = before.slot_ranges();
-            let now = router.layout.masters.iter().find(|now| now.address == before.address);
-            if let Some(now) = now.filter(|now| !router.broken.contains(&now.address)) {
+            let now = router.topology().shards.iter().find(|now| now.master == before.master);
+            if let Some(now) = now.filter(|now| !router.deployment.broken().contains(&now.master)) {
                 // A slot that has moved since an earlier pass has taken its changes along.
                 slots = slots.intersection(&pass.slots);
                 slots.remove(&now.slot_ranges());

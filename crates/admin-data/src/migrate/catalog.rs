@@ -8,10 +8,10 @@ use slotward_admin_client::client::{has_code, is_known};
 use slotward_rdb::{ReadLimits, restore_functions};
 use slotward_resp::{ErrorCode, KnownError};
 
-use super::deployment::{Deployment, Unavailable, is_refusal};
 use super::discovery::{Master, Product};
 use super::follow::Migration;
 use super::index_info;
+use super::side::{Side, Unavailable, is_refusal};
 use crate::backup::restore::{Cluster, Dataset, Definitions, preflight};
 use crate::backup::state::{Argv, Kind, strings};
 
@@ -268,7 +268,7 @@ impl Migration<'_> {
     }
 }
 
-impl Deployment {
+impl Side {
     /// Valkey has indexes in any database, but lists only those of the selected one.
     fn indexes_of_valkey(&mut self, master: &Master) -> anyhow::Result<Vec<Vec<u8>>> {
         for db in master.databases().into_iter().filter(|db| *db != 0) {

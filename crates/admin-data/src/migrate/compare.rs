@@ -7,7 +7,7 @@ use slotward_admin_client::stop;
 use slotward_types::slot_of;
 
 use super::copier::Copier;
-use super::deployment::Deployment;
+use super::side::Side;
 use crate::backup::state::strings;
 
 const SCAN_COUNT: &str = "1000";
@@ -68,9 +68,10 @@ impl Comparison {
     pub(super) fn step(&mut self, copier: &mut Copier) -> anyhow::Result<()> {
         let Some(scan) = self.scans.last_mut() else { return Ok(()) };
         let side = if scan.is_source { &mut copier.source } else { &mut copier.target };
-        let ((cursor, names), owners) = (scan.page(side)?, &side.owners);
+        let (cursor, names) = scan.page(side)?;
+        let owners = side.deployment.owners();
         self.has_stray_keys |=
-            names.iter().any(|name| owners[slot_of(name).index()] != scan.master);
+            names.iter().any(|name| owners.shard_of(slot_of(name)) != Some(scan.master.into()));
         let count = if scan.is_source { names.len() as u64 } else { 0 };
         let suspects = match scan.is_source {
             true => names,
@@ -118,13 +119,13 @@ pub(super) fn scan_target(
 }
 
 impl Scan {
-    fn page(&self, side: &mut Deployment) -> anyhow::Result<(String, Vec<Vec<u8>>)> {
+    fn page(&self, side: &mut Side) -> anyhow::Result<(String, Vec<Vec<u8>>)> {
         let address = side.masters[usize::from(self.master)].address().to_owned();
         side.scan_page(&address, self.db, &self.cursor)
     }
 }
 
-impl Deployment {
+impl Side {
     /// Returns the next cursor, and the names of some keys.
     pub(super) fn scan_page(
         &mut self,

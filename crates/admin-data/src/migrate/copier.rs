@@ -18,8 +18,8 @@ use slotward_resp::Value as Reply;
 use slotward_types::slot_of;
 
 use super::changes::{Changes, Key, NewExpiry};
-use super::deployment::{Deployment, is_transient};
 use super::discovery::Product;
+use super::side::{Side, is_transient};
 use super::values::{SizedKey, Stored, describe};
 
 /// The number of queued keys that one round copies.
@@ -40,8 +40,8 @@ struct Baseline {
 }
 
 pub(super) struct Copier {
-    pub(super) source: Deployment,
-    pub(super) target: Deployment,
+    pub(super) source: Side,
+    pub(super) target: Side,
     pub(super) changes: Arc<Mutex<Changes>>,
     /// Whether each copy is read back and compared.
     pub(super) verifies: bool,
@@ -62,7 +62,7 @@ pub(super) struct Copier {
 }
 
 impl Copier {
-    pub(super) fn new(source: Deployment, target: Deployment, allows_eviction: bool) -> Copier {
+    pub(super) fn new(source: Side, target: Side, allows_eviction: bool) -> Copier {
         Copier {
             source,
             target,
@@ -199,7 +199,7 @@ impl Copier {
     /// Whether the source's commands would change this value in the same way at the target.
     fn can_replay(&self, stored: &Stored) -> bool {
         // Valkey's JSON module selects other elements for some paths.
-        let is_valkey = |side: &Deployment| side.product() == Product::Valkey;
+        let is_valkey = |side: &Side| side.product() == Product::Valkey;
         let has_other_paths = matches!(stored.value, Value::Json(_))
             && is_valkey(&self.source) != is_valkey(&self.target);
         stored.rules().is_empty() && !has_other_paths

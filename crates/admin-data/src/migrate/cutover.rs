@@ -13,9 +13,9 @@ use serde::{Deserialize, Serialize};
 use slotward_admin_client::{on_disk, stop};
 
 use super::copier::ROUND_KEYS;
-use super::deployment::{Unavailable, is_transient};
 use super::follow::{Migration, same_addresses};
 use super::scan_cutover::FenceOptions;
+use super::side::{Unavailable, is_transient};
 use super::state::Requester;
 use super::values::describe;
 

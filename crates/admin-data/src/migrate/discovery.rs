@@ -7,7 +7,7 @@ use anyhow::{anyhow, ensure};
 use slotward_admin_client::access::{Shard, Topology};
 use slotward_resp::info::{field, fields, subfield};
 
-use super::deployment::{Deployment, Unavailable, is_refusal};
+use super::side::{Side, Unavailable, is_refusal};
 use crate::backup::state::strings;
 
 /// The longest chain of replicas that leads to a master.
@@ -80,7 +80,7 @@ pub(super) fn is_sentinel(info: &str) -> bool {
     ["redis_mode", "server_mode"].iter().any(|name| field(info, name) == Some("sentinel"))
 }
 
-impl Deployment {
+impl Side {
     /// Reads the topology and each master's `INFO`.
     pub(super) fn refresh(&mut self) -> anyhow::Result<()> {
         let mut first_error = None;
@@ -90,7 +90,7 @@ impl Deployment {
                 Ok(topology) => {
                     return self.read_masters(topology).inspect_err(|_| {
                         self.seeds.rotate_left(1);
-                        self.probed_topology = None;
+                        self.forget_probed_topology();
                     });
                 }
                 Err(error) => first_error = first_error.or(Some(error)),
@@ -188,11 +188,8 @@ impl Deployment {
                 _ => {}
             }
         }
-        for (index, master) in (0..).zip(&masters) {
-            for &(first, last) in &master.shard.slots {
-                self.owners[first.into()..=last.into()].fill(index);
-            }
-        }
+        let shards = masters.iter().map(|master| master.shard.clone()).collect();
+        self.deployment.set_topology(Topology { is_cluster: topology.is_cluster, shards });
         self.is_cluster = topology.is_cluster;
         self.masters = masters;
         Ok(())
@@ -277,7 +274,7 @@ impl Deployment {
     }
 }
 
-impl fmt::Display for Deployment {
+impl fmt::Display for Side {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let product = format!("{:?}", self.product());
         let version = self.masters[0].field(&format!("{}_version", product.to_lowercase()));

@@ -18,8 +18,8 @@ use slotward_replication::{
 use slotward_resp::{Args, ErrorCode, KnownError};
 
 use super::changes::Changes;
-use super::deployment::Unavailable;
 use super::discovery::Master;
+use super::side::Unavailable;
 use super::{safeguards, watch};
 use crate::backup::STREAM_LIMITS;
 use crate::backup::link::{LinkError, NodeStream, OutputLimitWatch};

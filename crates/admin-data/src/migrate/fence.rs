@@ -3,7 +3,7 @@
 use anyhow::bail;
 use slotward_resp::info::field;
 
-use super::deployment::{Deployment, is_transient};
+use super::side::{Side, is_transient};
 
 pub(super) const SETTING: &str = "min-replicas-to-write";
 /// Zero disables the requirement.
@@ -18,7 +18,7 @@ fn stores_fence(info: &str) -> bool {
     version.split('.').filter_map(|part| part.parse::<u32>().ok()).ge([0, 5])
 }
 
-impl Deployment {
+impl Side {
     /// The masters, then the reachable replicas, which may become masters.
     pub(super) fn nodes(&mut self) -> Vec<String> {
         let mut replicas: Vec<_> =

@@ -13,9 +13,9 @@ use super::Options;
 use super::catalog::Catalog;
 use super::compare::Comparison;
 use super::copier::{Copier, ROUND_KEYS};
-use super::deployment::{Deployment, is_transient};
 use super::discovery::Master;
 use super::feed::{Feed, Position};
+use super::side::{Side, is_transient};
 use super::source_loss::KnownMaster;
 use super::state::{self, Message, Requester};
 use super::watch::Mechanism;
@@ -98,8 +98,8 @@ pub(super) struct Migration<'a> {
 
 impl<'a> Migration<'a> {
     pub(super) fn new(
-        source: Deployment,
-        target: Deployment,
+        source: Side,
+        target: Side,
         scratch: Scratch,
         options: &'a Options,
     ) -> anyhow::Result<Migration<'a>> {

@@ -7,8 +7,8 @@ use anyhow::{bail, ensure};
 use slotward_resp::Value;
 use slotward_resp::info::{field, subfield};
 
-use super::deployment::{Deployment, Unavailable};
 use super::method::Method;
+use super::side::{Side, Unavailable};
 
 pub(super) const SOURCE: &str = "source";
 pub(super) const TARGET: &str = "target";
@@ -22,28 +22,28 @@ pub(super) fn client_name(side: &str) -> anyhow::Result<String> {
 
 /// A migration undoes all other writes to its target, including those of a second migration.
 pub(super) fn ensure_no_other_migration(
-    source: &mut Deployment,
-    target: &mut Deployment,
+    source: &mut Side,
+    target: &mut Side,
 ) -> anyhow::Result<()> {
-    for (deployment, conflicting) in [(source, &[TARGET][..]), (target, &[SOURCE, TARGET])] {
-        let address = deployment.masters[0].address().to_owned();
+    for (side, conflicting) in [(source, &[TARGET][..]), (target, &[SOURCE, TARGET])] {
+        let address = side.masters[0].address().to_owned();
         // The user may lack the permission.
         let clients =
-            deployment.call(&address, &["CLIENT", "LIST", "TYPE", "normal"]).unwrap_or(Value::Null);
+            side.call(&address, &["CLIENT", "LIST", "TYPE", "normal"]).unwrap_or(Value::Null);
         for line in clients
             .as_str()
             .unwrap_or_default()
             .lines()
-            .filter(|line| !line.contains(&deployment.client_name))
+            .filter(|line| !line.contains(&side.deployment.connector.client_name))
         {
-            if let Some(side) = conflicting
+            if let Some(role) = conflicting
                 .iter()
-                .find(|side| line.contains(&format!(" name={NAME_PREFIX}{side}-")))
+                .find(|role| line.contains(&format!(" name={NAME_PREFIX}{role}-")))
             {
                 let client =
                     line.split(' ').find_map(|word| word.strip_prefix("addr=")).unwrap_or_default();
                 bail!(
-                    "{address} is the {side} of another migration, which is connected from {client}. Stop that one, or cut over with exactly its --from, --to and --scratch"
+                    "{address} is the {role} of another migration, which is connected from {client}. Stop that one, or cut over with exactly its --from, --to and --scratch"
                 );
             }
         }
@@ -59,7 +59,7 @@ fn property<'v>(instance: &'v Value, name: &str) -> &'v str {
         .unwrap_or_default()
 }
 
-impl Deployment {
+impl Side {
     /// How often each master has run `FLUSHALL`, by run ID, as far as they report it.
     pub(super) fn flush_counts(&mut self) -> BTreeMap<String, u64> {
         let counts = self.masters.clone().into_iter().filter_map(|master| {
@@ -76,7 +76,7 @@ impl Deployment {
     }
 
     /// Fails during a group's failover, in which the old master goes on accepting writes for some
-    /// seconds. Returns the reachable members, for [`Deployment::ensure_one_master`].
+    /// seconds. Returns the reachable members, for [`Side::ensure_one_master`].
     pub(super) fn ensure_no_failover(&mut self) -> anyhow::Result<Vec<String>> {
         // A managed service lists its replicas under addresses that only it can reach. A promoted
         // replica leaves that list, so the others need not be tried.

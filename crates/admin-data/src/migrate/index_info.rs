@@ -8,7 +8,7 @@ use slotward_admin_client::client::{Client, has_code};
 use slotward_resp::{ErrorCode, Value};
 use slotward_search::check_valkey_text_options;
 
-use super::deployment::is_refusal;
+use super::side::is_refusal;
 use crate::backup::state::{Argv, strings};
 
 /// What these commands do not reveal.

@@ -18,10 +18,10 @@ use slotward_topology::SlotRanges;
 use slotward_types::UnixMillis;
 
 use super::changes::Changes;
-use super::deployment::is_transient;
 use super::discovery::{Master, Product};
 use super::feed::{self, Feed};
 use super::follow::{Migration, REPORT_INTERVAL};
+use super::side::is_transient;
 use super::values::SizedKey;
 use crate::backup::restore::{Cluster, Dataset, Definitions, preflight};
 

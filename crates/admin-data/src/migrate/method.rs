@@ -5,9 +5,9 @@ use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
 use slotward_admin_client::output::report;
 
-use super::deployment::{Deployment, is_transient};
 use super::fence;
 use super::follow::Migration;
+use super::side::{Side, is_transient};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum, Serialize, Deserialize)]
 pub(super) enum Method {
@@ -54,7 +54,7 @@ impl Migration<'_> {
     }
 }
 
-impl Deployment {
+impl Side {
     fn check_psync(&mut self) -> anyhow::Result<()> {
         const REFUSED: &str = "the source refuses a command";
         self.probe(&PSYNC_COMMANDS).context(REFUSED)?;

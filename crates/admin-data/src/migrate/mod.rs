@@ -12,7 +12,6 @@ mod changes;
 mod compare;
 mod copier;
 mod cutover;
-mod deployment;
 mod discovery;
 mod feed;
 mod fence;
@@ -25,6 +24,7 @@ mod operator_fence;
 mod redirects;
 mod safeguards;
 mod scan_cutover;
+mod side;
 mod source_loss;
 mod state;
 mod values;
@@ -45,9 +45,9 @@ use crate::backup::checksum;
 use crate::backup::restore::{AlreadyRunning, Scratch, TargetOptions};
 use crate::encryption::KeyFileOption;
 use cutover::CutoverOptions;
-use deployment::Deployment;
 use follow::Migration;
 use method::Method;
+use side::Side;
 
 const STOP_TIMEOUT: Duration = Duration::from_secs(15);
 
@@ -108,20 +108,15 @@ impl Options {
         Ok(access)
     }
 
-    fn connect(
-        &self,
-        access: &Access,
-        group: Option<&String>,
-        side: &str,
-    ) -> anyhow::Result<Deployment> {
+    fn connect(&self, access: &Access, group: Option<&String>, side: &str) -> anyhow::Result<Side> {
         let name = guards::client_name(if self.dry_run { "check" } else { side })?;
         let connect = |access| {
-            Deployment::connect(access, group.cloned(), self.sentinel_pass.clone(), name.clone())
+            Side::connect(access, group.cloned(), self.sentinel_pass.clone(), name.clone())
         };
         let deployment = connect(access.clone()).inspect_err(|_| access.report_tls_mismatch())?;
         for seed in access.seeds().iter().skip(1) {
             let is_unrelated =
-                |other: Deployment| !other.ids().iter().any(|id| deployment.ids().contains(id));
+                |other: Side| !other.ids().iter().any(|id| deployment.ids().contains(id));
             ensure!(
                 !connect(access.with_seeds(vec![seed.clone()])).is_ok_and(is_unrelated),
                 "{seed} belongs to another deployment than {}",

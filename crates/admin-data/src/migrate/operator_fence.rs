@@ -5,7 +5,7 @@ use std::process::Command;
 use anyhow::{Context, ensure};
 
 use super::cutover::shell;
-use super::deployment::{Deployment, is_refusal};
+use super::side::{Side, is_refusal};
 use crate::backup::state::{Argv, Kind};
 
 /// The commands that the migration sends behind the fence, each with its ACL categories.
@@ -105,7 +105,7 @@ impl Users {
     }
 }
 
-impl Deployment {
+impl Side {
     /// Leaves out the nodes that refuse to list their users, as those of managed services do.
     pub(super) fn users_at(&mut self, nodes: &[String]) -> anyhow::Result<Users> {
         let mut users = Vec::new();

@@ -8,13 +8,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::ensure;
-use slotward_admin_client::access::is_tool_link;
 use slotward_admin_client::client::{Client, has_code};
+use slotward_deployment::is_tool_link;
 use slotward_resp::ErrorCode;
 use slotward_resp::info::{field, subfield};
 
-use super::deployment::Unavailable;
 use super::fence::{FENCE, MAX_LAG, SETTING};
+use super::side::Unavailable;
 use super::values::read_setting;
 
 /// Redis itself counts its good replicas once per second.

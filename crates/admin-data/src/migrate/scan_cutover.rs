@@ -19,9 +19,9 @@ use slotward_resp::info::{fields, subfield};
 use super::changes::REGISTRY;
 use super::copier::ROUND_KEYS;
 use super::cutover::{Committed, CutoverOptions, FENCED_STALL_TIMEOUT, shell};
-use super::deployment::{Deployment, is_refusal, is_transient};
 use super::follow::Migration;
 use super::operator_fence::{Users, check_command, check_shared_login, run_unfence};
+use super::side::{Side, is_refusal, is_transient};
 use super::write_probe::WriteProbe;
 
 /// The first comparison repairs what was not reported, and one more may meet a broken connection.
@@ -316,14 +316,14 @@ impl Migration<'_> {
         self.copier.compares_changes = true;
         self.copier.last_difference = None;
         self.follow_for(QUIET_TIME - PROBE_INTERVAL)?;
-        self.copier.source.probed_topology = None;
+        self.copier.source.forget_probed_topology();
         self.comparison = None;
         let [_, target_members] = self.wait_until_in_sync()?;
         self.drain_queue()?;
         self.sync_catalog(false)?;
         self.wait_for_replicas(Instant::now() + REPLICAS_TIMEOUT)?;
         self.copier.target.ensure_one_master(target_members)?;
-        self.copier.source.probed_topology = None;
+        self.copier.source.forget_probed_topology();
         self.poll()?;
         if !self.is_in_sync() {
             return Ok(Some("a topology has changed, or a connection broke".to_owned()));
@@ -337,7 +337,7 @@ impl Migration<'_> {
     }
 }
 
-impl Deployment {
+impl Side {
     /// The number of write commands that the masters have executed, as far as they report it. This
     /// reveals a writer that the fence has missed, even at a key that was already compared.
     fn write_count(&mut self) -> anyhow::Result<u64> {

@@ -17,9 +17,9 @@ use slotward_sketch::Sketch;
 use slotward_timeseries::{Aggregator, Rule, Series};
 use slotward_types::{ReplOffset, UnixMillis};
 
-use super::deployment::Deployment;
 use super::discovery::Product;
 use super::method::Method;
+use super::side::Side;
 
 /// Memory usage from which a key's commands are replayed, rather than its value copied each time.
 const LARGE_BYTES: usize = 32 << 10;
@@ -136,7 +136,7 @@ fn total_bytes(keys: &[SizedKey]) -> usize {
     keys.iter().map(|key| key.bytes).sum()
 }
 
-impl Deployment {
+impl Side {
     /// Measures keys, and splits them into groups of bounded size. A missing key has size 0.
     pub(super) fn chunks(
         &mut self,

@@ -13,7 +13,7 @@ use slotward_admin_client::client::{Client, ClientError};
 use slotward_resp::{Value, encode_command};
 
 use super::changes::{Changes, Key};
-use super::deployment::is_refusal;
+use super::side::is_refusal;
 use crate::backup::state::strings;
 
 /// A silent connection gets a `PING` after this time, and is given up after twice as long.

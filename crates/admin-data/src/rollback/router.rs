@@ -1,17 +1,15 @@
-//! The connections over which a replay sends its commands and transactions.
+//! How a replay sends its commands and transactions.
 
-use std::borrow::Cow;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::thread;
 use std::time::Duration;
 
-use anyhow::bail;
+use anyhow::{anyhow, bail};
 use slotward_admin_client::access::Access;
-use slotward_admin_client::client::{Client, ClientError};
-use slotward_deployment::{Pipeline, Queued, Redirect, Transport, route_blocking};
-use slotward_resp::{ErrorCode, Value, encode_command};
+use slotward_admin_client::client::{Client, ClientError, call_failure, exchange};
+use slotward_deployment::{Connector, Deployment, Error, Policy, Topology, block_on};
+use slotward_resp::{ErrorCode, Value};
 use slotward_transfer::NodeMemory;
-use slotward_types::{Slot, slot_of};
 
 /// Reply timeout, long enough to restore a large value.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(120);
@@ -25,13 +23,9 @@ pub(super) type Command<'a> = (u16, Vec<&'a [u8]>);
 pub(super) struct Request {
     /// The database of the first command.
     db: u16,
-    /// The database of the last command.
-    last_db: u16,
-    /// The slot of the first argument, which is a key in most commands. A redirect corrects a wrong
+    /// Routed by the first argument, which is a key in most commands. A redirect corrects a wrong
     /// guess.
-    slot: usize,
-    encoded: Vec<u8>,
-    command_count: usize,
+    encoded: slotward_deployment::Request,
     /// The request's first command and argument, for messages.
     pub(super) label: String,
 }
@@ -43,34 +37,25 @@ impl Request {
         let key = first.get(1).copied().unwrap_or_default();
         let name = first[0].escape_ascii();
         let key_prefix = key[..key.len().min(80)].escape_ascii();
-        let mut request = Request {
-            db: *db,
-            last_db: *db,
-            slot: usize::from(slot_of(key).get()),
-            encoded: Vec::new(),
-            command_count: 0,
-            label: format!("{name} {key_prefix}"),
-        };
+        let label = format!("{name} {key_prefix}");
+        let encode = |argv: &[&[u8]]| slotward_deployment::Request::new(key, argv);
+        if commands.len() == 1 {
+            return Request { db: *db, encoded: encode(first), label };
+        }
+        let mut selected = *db;
+        let mut queued = Vec::new();
         for (db, argv) in commands {
-            if std::mem::replace(&mut request.last_db, *db) != *db {
-                request.push(&[b"SELECT", db.to_string().as_bytes()]);
+            if std::mem::replace(&mut selected, *db) != *db {
+                queued.push(slotward_deployment::Request::select((*db).into()));
             }
-            request.push(argv);
+            queued.push(encode(argv));
         }
-        if commands.len() > 1 {
-            request.push(&[b"EXEC"]);
-            request.label.push_str(" (transaction)");
-        }
-        request
-    }
-
-    fn push(&mut self, argv: &[&[u8]]) {
-        encode_command(&mut self.encoded, argv.iter().copied());
-        self.command_count += 1;
+        let encoded = slotward_deployment::Request::transaction(key, queued);
+        Request { db: *db, encoded, label: format!("{label} (transaction)") }
     }
 
     pub(super) fn encoded_len(&self) -> usize {
-        self.encoded.len()
+        self.encoded.size()
     }
 }
 
@@ -80,126 +65,78 @@ pub(super) type ErrorReply = Option<String>;
 /// The last reply to a request, or its first error.
 type Outcome = Result<Value, String>;
 
-struct Connection {
-    client: Client,
-    /// The selected database, if known.
-    db: Option<u16>,
+struct ReplayConnector {
+    access: Access,
 }
 
-impl Connection {
-    fn select(&mut self, db: u16) -> Result<(), ClientError> {
-        if self.db != Some(db) {
-            self.client.call(&["SELECT", &db.to_string()])?;
-            self.db = Some(db);
-        }
-        Ok(())
+impl Connector for ReplayConnector {
+    type Link = Client;
+    type Error = ClientError;
+
+    async fn open(&mut self, address: &str) -> Result<Client, ClientError> {
+        self.access.connect_with_timeout(address, REPLY_TIMEOUT)
     }
 
-    /// Sends requests of one database. Single commands are pipelined.
-    fn send_all(&mut self, requests: &[Queued<'_, Request>]) -> Result<Vec<Value>, ClientError> {
-        if requests.iter().any(|queued| queued.is_asking || queued.request.command_count > 1) {
-            // A refusal applies to one request: the earlier ones have run.
-            let send = |queued| self.send(queued).or_else(as_reply);
-            return requests.iter().map(send).collect();
-        }
-        self.select(requests[0].request.db)?;
-        let encoded: Vec<&[u8]> = requests.iter().map(|it| &it.request.encoded[..]).collect();
-        self.client.send(&encoded.concat())?;
-        requests.iter().map(|_| self.receive()).collect()
+    async fn exchange(
+        &mut self,
+        _: &str,
+        client: &mut Client,
+        commands: &[u8],
+        count: usize,
+    ) -> Result<Vec<Value>, ClientError> {
+        exchange(client, commands, count)
     }
 
-    /// Returns the request's first error, or else its last reply.
-    fn send(&mut self, queued: &Queued<'_, Request>) -> Result<Value, ClientError> {
-        let request = queued.request;
-        self.select(request.db)?;
-        if queued.is_asking {
-            self.client.call(&["ASKING"])?;
-        }
-        if request.command_count > 1 {
-            // Not pipelined: if `MULTI` is rejected, the commands must not run outside a
-            // transaction.
-            self.client.call(&["MULTI"])?;
-        }
-        if request.last_db != request.db {
-            self.db = None;
-        }
-        self.client.send(&request.encoded)?;
-        let mut outcome = Value::Null;
-        for _ in 0..request.command_count {
-            let reply = self.receive()?;
-            if !matches!(outcome, Value::Error(_)) {
-                outcome = reply;
+    /// Keeps the known topology if no node reports one.
+    async fn prepare_retry(
+        &mut self,
+        delay: Duration,
+        _: &Topology,
+    ) -> Result<Option<Topology>, ClientError> {
+        thread::sleep(delay);
+        Ok(self.access.topology().ok())
+    }
+
+    /// An unreachable master may be failing over, and a refusal applies only to the requests for it.
+    fn as_reply(error: &Error<ClientError>) -> Option<String> {
+        match error {
+            Error::Connector(error @ ClientError::Unreachable(..)) => {
+                Some(format!("TRYAGAIN {error}"))
             }
+            Error::Connector(error) => error.reply().map(str::to_owned),
+            Error::Select { refusal, .. } => Some(refusal.text.clone()),
+            Error::NoMaster(_) | Error::Refused(_) => None,
         }
-        Ok(outcome)
-    }
-
-    fn receive(&mut self) -> Result<Value, ClientError> {
-        let reply = self.client.receive_value()?;
-        for inner in reply.as_array().unwrap_or_default() {
-            if let Value::Error(text) = inner {
-                // The prefix hides the code, and so prevents a retry: the rest of the transaction
-                // has run.
-                return Ok(Value::Error(format!("applied in part: {text}")));
-            }
-        }
-        Ok(reply)
-    }
-}
-
-/// Turns a failure from before a request was sent into a reply to it.
-fn as_reply(error: ClientError) -> Result<Value, ClientError> {
-    match error {
-        ClientError::ErrorReply(_, text) => Ok(Value::Error(text)),
-        ClientError::Unreachable(..) => Ok(Value::Error(format!("TRYAGAIN {error}"))),
-        ClientError::Io(..) | ClientError::NotRedis(_) => Err(error),
     }
 }
 
 /// Connections to the masters of a cluster or a plain group.
 pub(super) struct Router {
-    access: Access,
-    /// The master of each slot.
-    owners: Vec<String>,
-    connections: BTreeMap<String, Connection>,
+    deployment: Deployment<ReplayConnector>,
 }
 
 impl Router {
     pub(super) fn new(access: Access) -> anyhow::Result<Router> {
-        let owners = vec![String::new(); usize::from(Slot::COUNT)];
-        let mut router = Router { access, owners, connections: BTreeMap::new() };
-        router.refresh()?;
-        Ok(router)
-    }
-
-    fn refresh(&mut self) -> anyhow::Result<()> {
-        for (slots, master) in self.access.topology()?.owners() {
-            for (first, last) in slots {
-                self.owners[usize::from(*first)..=usize::from(*last)].fill(master.to_owned());
-            }
-        }
-        Ok(())
-    }
-
-    fn connection(&mut self, address: &str) -> Result<&mut Connection, ClientError> {
-        if !self.connections.contains_key(address) {
-            let client = self.access.connect_with_timeout(address, REPLY_TIMEOUT)?;
-            self.connections.insert(address.to_owned(), Connection { client, db: Some(0) });
-        }
-        Ok(self.connections.get_mut(address).expect("inserted above"))
+        let topology = access.topology()?;
+        let policy =
+            Policy { retry_timeout: RETRY_TIMEOUT, awaits_preamble: true, ..Policy::default() };
+        let mut deployment = Deployment::new(ReplayConnector { access }, policy);
+        deployment.set_topology(topology);
+        Ok(Router { deployment })
     }
 
     pub(super) fn masters(&self) -> BTreeSet<String> {
-        self.owners.iter().cloned().collect()
+        BTreeSet::from_iter(self.deployment.topology().masters())
     }
 
     /// The master that a request is sent to first.
     pub(super) fn master_of(&self, request: &Request) -> &str {
-        &self.owners[request.slot]
+        self.deployment.master_of(request.encoded.slot()).unwrap_or_default()
     }
 
     pub(super) fn memory(&self, address: &str) -> Result<NodeMemory, ClientError> {
-        Ok(NodeMemory::new(address, &self.access.connect(address)?.text(&["INFO"])?))
+        let mut client = self.deployment.connector.access.connect(address)?;
+        Ok(NodeMemory::new(address, &client.text(&["INFO"])?))
     }
 
     /// Like [`Router::call`], where only an error matters.
@@ -218,63 +155,31 @@ impl Router {
     }
 
     pub(super) fn call_all(&mut self, requests: &[Request]) -> anyhow::Result<Vec<Outcome>> {
-        let replies = route_blocking(self, requests)?;
-        let mut outcomes = Vec::new();
-        for (request, reply) in requests.iter().zip(replies) {
-            outcomes.push(match reply {
-                Value::Error(text) if ErrorCode::of(&text).is_retryable() => {
-                    bail!("timed out sending {}: {text}", request.label)
-                }
-                Value::Error(text) => Err(text),
-                reply => Ok(reply),
-            });
-        }
-        Ok(outcomes)
+        let Some(Request { db, label, .. }) = requests.first() else { return Ok(Vec::new()) };
+        let encoded = Vec::from_iter(requests.iter().map(|request| &request.encoded));
+        let replies = block_on(self.deployment.run((*db).into(), &encoded)).map_err(|error| {
+            let error = call_failure(error);
+            match requests.len() - 1 {
+                0 => anyhow!("{label} may or may not have run: {error}"),
+                more => anyhow!("{label} and {more} more may or may not have run: {error}"),
+            }
+        })?;
+        requests.iter().zip(replies).map(|(request, reply)| outcome(request, reply)).collect()
     }
 }
 
-impl Transport for Router {
-    type Request = Request;
-    type Error = anyhow::Error;
-
-    fn owner(&self, request: &Request) -> anyhow::Result<Cow<'_, str>> {
-        Ok(self.master_of(request).into())
-    }
-
-    async fn send(&mut self, pipelines: &[Pipeline<'_, Request>]) -> anyhow::Result<Vec<Value>> {
-        let mut replies = Vec::new();
-        for Pipeline { address, requests } in pipelines {
-            let sent = self.connection(address).and_then(|it| it.send_all(requests));
-            match sent.or_else(|error| Ok::<_, ClientError>(vec![as_reply(error)?; requests.len()]))
-            {
-                Ok(received) => replies.extend(received),
-                Err(error) => {
-                    let label = &requests[0].request.label;
-                    match requests.len() - 1 {
-                        0 => bail!("{label} may or may not have run: {error}"),
-                        more => bail!("{label} and {more} more may or may not have run: {error}"),
-                    }
-                }
-            }
+fn outcome(request: &Request, reply: Value) -> anyhow::Result<Outcome> {
+    for inner in reply.as_array().unwrap_or_default() {
+        if let Value::Error(text) = inner {
+            // The rest of the transaction has run.
+            return Ok(Err(format!("applied in part: {text}")));
         }
-        Ok(replies)
     }
-
-    async fn follow(&mut self, redirect: Redirect) -> anyhow::Result<Option<String>> {
-        if !redirect.is_ask {
-            self.owners[redirect.slot.index()].clone_from(&redirect.address);
+    match reply {
+        Value::Error(text) if ErrorCode::of(&text).is_retryable() => {
+            bail!("timed out sending {}: {text}", request.label)
         }
-        Ok(Some(redirect.address))
-    }
-
-    fn retry_timeout(&self) -> Duration {
-        RETRY_TIMEOUT
-    }
-
-    async fn prepare_retry(&mut self, delay: Duration) -> anyhow::Result<()> {
-        thread::sleep(delay);
-        // Keep the old slot map if the refresh fails.
-        let _ = self.refresh();
-        Ok(())
+        Value::Error(text) => Ok(Err(text)),
+        reply => Ok(Ok(reply)),
     }
 }

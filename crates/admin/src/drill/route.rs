@@ -1,13 +1,12 @@
 //! Routes a client to one shard's master. It follows redirects and looks for the new master as soon
 //! as the old one fails, so the measured outage is the server's and not the client's.
 
-use std::borrow::Cow;
 use std::io::ErrorKind;
 use std::time::{Duration, Instant};
 
 use slotward_admin_client::access::Access;
-use slotward_admin_client::client::{Client, ClientError};
-use slotward_deployment::{Pipeline, Redirect, Transport, route_blocking};
+use slotward_admin_client::client::{Client, ClientError, exchange};
+use slotward_deployment::{Connector, Deployment, Error, Policy, Redirect, Request, block_on};
 use slotward_resp::{ErrorCode, Value};
 
 /// Period after a node's failure during which redirects to it are ignored.
@@ -33,7 +32,29 @@ pub(super) enum CallError {
     TimedOut,
 }
 
+impl From<Error<ClientError>> for CallError {
+    fn from(error: Error<ClientError>) -> CallError {
+        match error {
+            Error::Connector(ClientError::ErrorReply(_, text)) => CallError::refused(&text),
+            Error::Select { refusal, .. } | Error::Refused(refusal) => {
+                CallError::refused(&refusal.text)
+            }
+            Error::Connector(ClientError::Unreachable(..)) | Error::NoMaster(_) => {
+                CallError::Unreachable
+            }
+            Error::Connector(ClientError::Io(_, error)) if is_timeout(&error) => {
+                CallError::TimedOut
+            }
+            Error::Connector(_) => CallError::ConnectionLost,
+        }
+    }
+}
+
 impl CallError {
+    fn refused(reply: &str) -> CallError {
+        CallError::Refused(ErrorCode::word(reply).to_owned())
+    }
+
     /// A one-word label for error counts.
     pub(super) fn label(&self) -> &str {
         match self {
@@ -62,48 +83,62 @@ pub(super) struct ConnectionSetup {
     pub(super) in_sync: bool,
 }
 
-/// A client of one shard.
+/// A client of one shard. It never retries by itself: a drill counts every error that a client sees.
 pub(super) struct Route {
+    deployment: Deployment<Members>,
+}
+
+/// The shard's nodes, and which of them to try.
+struct Members {
     nodes: Vec<String>,
     setup: ConnectionSetup,
     timeout: Duration,
     target: String,
-    client: Option<Client>,
     /// Nodes that failed, and when.
     suspects: Vec<(String, Instant)>,
+    /// The redirects that the current call has followed.
+    redirects: u64,
+    /// Whether a node on probation has replied in the current call.
+    has_ended_probation: bool,
 }
 
 impl Route {
     /// Creates a client that connects to the first of `nodes` initially.
     pub(super) fn new(nodes: &[String], setup: &ConnectionSetup, timeout: Duration) -> Route {
-        Route {
+        let members = Members {
             target: nodes[0].clone(),
             nodes: nodes.to_vec(),
             setup: setup.clone(),
             timeout,
-            client: None,
             suspects: Vec::new(),
-        }
+            redirects: 0,
+            has_ended_probation: false,
+        };
+        Route { deployment: Deployment::new(members, Policy::default()) }
     }
 
     /// Sends a command once to the presumed master. After an error, the next call tries another
     /// node.
     pub(super) fn call(&mut self, argv: &[&str]) -> CallResult {
-        let mut call = Call { route: self, argv, redirects: 0 };
-        let replies = route_blocking(&mut call, &[()]);
-        let redirects = call.redirects;
+        let words = Vec::from_iter(argv.iter().map(|word| word.as_bytes()));
+        let start = self.deployment.connector.target.clone();
+        let replies = block_on(self.deployment.run_at(&start, &[Request::new(b"", &words)]));
+        let members = &mut self.deployment.connector;
+        let redirects = std::mem::take(&mut members.redirects);
         let outcome = match replies.map(|mut replies| replies.remove(0)) {
-            Ok(Value::Error(text)) | Err(ClientError::ErrorReply(_, text)) => {
-                Err(CallError::Refused(ErrorCode::word(&text).to_owned()))
-            }
-            Ok(value) => Ok((value, self.target.clone())),
-            Err(ClientError::Unreachable(..)) => Err(CallError::Unreachable),
-            Err(ClientError::Io(_, error)) if is_timeout(&error) => Err(CallError::TimedOut),
-            Err(ClientError::Io(..) | ClientError::NotRedis(_)) => Err(CallError::ConnectionLost),
+            Ok(Value::Error(text)) => Err(CallError::refused(&text)),
+            Ok(value) => Ok((value, members.target.clone())),
+            Err(error) => Err(error.into()),
         };
         if let Err(failure) = &outcome {
-            self.try_next_node(failure);
+            members.try_next_node(failure);
         }
+        let target = members.target.clone();
+        if std::mem::take(&mut members.has_ended_probation) {
+            // Reconnect with the normal timeout.
+            self.deployment.disconnect(&target);
+        }
+        self.deployment.disconnect_others(&target);
         CallResult { outcome, redirects }
     }
 
@@ -121,45 +156,15 @@ impl Route {
             }
         }
     }
+}
 
-    fn attempt(&mut self, argv: &[&str]) -> Result<Value, ClientError> {
-        if self.client.is_none() {
-            let timeout = if self.failed_within(&self.target, PROBATION_PERIOD) {
-                self.timeout.min(PROBATION_TIMEOUT)
-            } else {
-                self.timeout
-            };
-            let mut client = self.setup.access.connect_with_timeout(&self.target, timeout)?;
-            if self.setup.in_sync {
-                client.call(&["CLIENT", "WRITE-ACKS", "INSYNC"])?;
-            }
-            self.client = Some(client);
-        }
-        let client = self.client.as_mut().expect("connected above");
-        let outcome = client.call(argv);
-        if !matches!(outcome, Ok(_) | Err(ClientError::ErrorReply(..))) {
-            self.client = None;
-        } else if self.failed_within(&self.target, PROBATION_PERIOD) {
-            // The node replied, so reconnect with the normal timeout.
-            self.client = None;
-            self.suspects.retain(|(known, _)| *known != self.target);
-        }
-        outcome
-    }
-
+impl Members {
     fn is_suspect(&self, address: &str) -> bool {
         self.failed_within(address, SUSPECT_PERIOD)
     }
 
     fn failed_within(&self, address: &str, time: Duration) -> bool {
         self.suspects.iter().any(|(known, at)| known == address && at.elapsed() < time)
-    }
-
-    fn switch_to(&mut self, address: String) {
-        if self.target != address {
-            self.client = None;
-            self.target = address;
-        }
     }
 
     /// Switches to the shard's next node, trying recently failed ones last.
@@ -174,42 +179,51 @@ impl Route {
         let at = self.nodes.iter().position(|node| *node == self.target).unwrap_or(0);
         let others = (1..=self.nodes.len()).map(|step| &self.nodes[(at + step) % self.nodes.len()]);
         let next = others.clone().find(|node| !self.is_suspect(node)).or(others.clone().next());
-        let next = next.expect("there is at least one node").clone();
-        self.switch_to(next);
+        self.target = next.expect("there is at least one node").clone();
         std::thread::sleep(RETRY_DELAY);
     }
 }
 
-/// The transport for one command. It never retries: a drill counts every error that a client sees.
-struct Call<'c> {
-    route: &'c mut Route,
-    argv: &'c [&'c str],
-    redirects: u64,
-}
-
-impl Transport for Call<'_> {
-    type Request = ();
+impl Connector for Members {
+    type Link = Client;
     type Error = ClientError;
 
-    fn owner(&self, (): &()) -> Result<Cow<'_, str>, ClientError> {
-        Ok(self.route.target.as_str().into())
+    async fn open(&mut self, address: &str) -> Result<Client, ClientError> {
+        let timeout = if self.failed_within(address, PROBATION_PERIOD) {
+            self.timeout.min(PROBATION_TIMEOUT)
+        } else {
+            self.timeout
+        };
+        let mut client = self.setup.access.connect_with_timeout(address, timeout)?;
+        if self.setup.in_sync {
+            client.call(&["CLIENT", "WRITE-ACKS", "INSYNC"])?;
+        }
+        Ok(client)
     }
 
-    async fn send(&mut self, _: &[Pipeline<'_, ()>]) -> Result<Vec<Value>, ClientError> {
-        match self.route.attempt(self.argv) {
-            Err(ClientError::ErrorReply(_, text)) => Ok(vec![Value::Error(text)]),
-            reply => Ok(vec![reply?]),
+    async fn exchange(
+        &mut self,
+        address: &str,
+        client: &mut Client,
+        commands: &[u8],
+        count: usize,
+    ) -> Result<Vec<Value>, ClientError> {
+        let replies = exchange(client, commands, count)?;
+        if self.failed_within(address, PROBATION_PERIOD) {
+            self.has_ended_probation = true;
+            self.suspects.retain(|(known, _)| known != address);
         }
+        Ok(replies)
     }
 
     /// Replicas redirect to a dead master until the failover, and it may be frozen.
-    async fn follow(&mut self, redirect: Redirect) -> Result<Option<String>, ClientError> {
-        if redirect.is_ask || self.route.is_suspect(&redirect.address) {
+    async fn follow(&mut self, redirect: &Redirect) -> Result<Option<String>, ClientError> {
+        if redirect.is_ask || self.is_suspect(&redirect.address) {
             return Ok(None);
         }
         self.redirects += 1;
-        self.route.switch_to(redirect.address.clone());
-        Ok(Some(redirect.address))
+        self.target.clone_from(&redirect.address);
+        Ok(Some(redirect.address.clone()))
     }
 }
 
@@ -224,7 +238,8 @@ mod tests {
     #[test]
     fn failed_node_is_tried_last() {
         let nodes = ["a:1", "b:1", "c:1"].map(str::to_owned);
-        let mut route = Route::new(&nodes, &ConnectionSetup::default(), Duration::from_millis(1));
+        let route = Route::new(&nodes, &ConnectionSetup::default(), Duration::from_millis(1));
+        let mut route = route.deployment.connector;
         route.try_next_node(&CallError::TimedOut);
         assert_eq!(route.target, "b:1");
         assert!(route.is_suspect("a:1"));

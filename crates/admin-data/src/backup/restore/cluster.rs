@@ -1,4 +1,7 @@
 //! A restore into a running cluster or group.
+//!
+//! Keys are streamed to the masters that the preflight has checked, and a redirect is a failure. A new
+//! master may lack keys that were acknowledged, so following it would report a restore with gaps.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -8,13 +11,14 @@ use slotward_admin_client::access::{Access, Topology};
 use slotward_admin_client::client::{Client, ClientError, has_code};
 use slotward_admin_client::output::{report, warn};
 use slotward_admin_client::{on_disk, stop};
+use slotward_deployment::SlotOwners;
 use slotward_encryption::Policy;
 use slotward_rdb::{
     ACCEPTS_PIECES_FIELD, Dialect, Entry, PIECE_BYTES, dump_for, needs_pieces, split,
 };
 use slotward_resp::info::field;
 use slotward_resp::{ErrorCode, KnownError, encode_command};
-use slotward_types::{Slot, slot_of};
+use slotward_types::slot_of;
 
 use super::preflight::probe;
 use super::{Dataset, Definitions, Scratch, TargetOptions};
@@ -34,8 +38,7 @@ pub(crate) struct Cluster<'a> {
     pub(super) access: &'a Access,
     pub(super) topology: Topology,
     pub(super) masters: Vec<Master>,
-    /// The master of each slot.
-    owners: Vec<usize>,
+    owners: SlotOwners,
 }
 
 pub(super) struct Master {
@@ -58,11 +61,8 @@ impl<'a> Cluster<'a> {
     pub(crate) fn connect(access: &'a Access, may_hold_keys: bool) -> anyhow::Result<Cluster<'a>> {
         let topology = access.topology()?;
         let mut masters = Vec::new();
-        let mut owners = vec![0; usize::from(Slot::COUNT)];
-        for (index, shard) in topology.shards.iter().enumerate() {
-            for (first, last) in &shard.slots {
-                owners[usize::from(*first)..=usize::from(*last)].fill(index);
-            }
+        let owners = SlotOwners::new(&topology);
+        for shard in &topology.shards {
             let master = Master::connect(access, &shard.master)?;
             if !may_hold_keys {
                 master.ensure_replaceable()?;
@@ -88,7 +88,7 @@ impl<'a> Cluster<'a> {
     }
 
     pub(super) fn owner(&self, key: &[u8]) -> usize {
-        self.owners[usize::from(slot_of(key).get())]
+        self.owners.shard_of(slot_of(key)).expect("the topology covers every slot")
     }
 
     /// Writes everything and waits until it is on disk. Returns a summary.
