@@ -170,8 +170,7 @@ fn sentinel_addresses(options: &Password, report: &Report, nodes: &[String]) -> 
 
 /// A password's digest, as nodes and sentinels report it.
 fn digest(password: &str) -> String {
-    let digest = Sha256::digest(slotward_config::bytes_of(password));
-    digest.iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(Sha256::digest(slotward_config::bytes_of(password)))
 }
 
 /// Reads the new password from the terminal or a pipe.
@@ -194,7 +193,7 @@ fn prompt_password() -> anyhow::Result<String> {
     let line = line.strip_suffix(b"\n").unwrap_or(&line);
     // As in the files that the nodes read their passwords from.
     let line = line.strip_suffix(b"\r").unwrap_or(line);
-    let line = line.strip_prefix("\u{feff}".as_bytes()).unwrap_or(line);
+    let line = slotward_config::strip_bom(line).unwrap_or(line);
     Ok(slotward_config::text_of(line))
 }
 

@@ -1,7 +1,6 @@
 //! Login sessions. They are kept in memory only and do not survive a restart.
 
 use std::collections::HashMap;
-use std::fmt::Write;
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -135,11 +134,7 @@ impl Sessions {
 
 /// Generates an unguessable token.
 pub(crate) fn token() -> io::Result<String> {
-    let mut token = String::new();
-    for byte in slotward_system::random_bytes::<32>()? {
-        let _ = write!(token, "{byte:02x}");
-    }
-    Ok(token)
+    Ok(hex::encode(slotward_system::random_bytes::<32>()?))
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

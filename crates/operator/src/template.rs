@@ -83,7 +83,7 @@ pub(crate) fn member(
         settings::file(cluster, component)?.into();
     template.sort_all_objects();
     let digest = Sha256::digest(template.to_string());
-    let revision = String::from_iter(digest[..8].iter().map(|byte| format!("{byte:02x}")));
+    let revision = hex::encode(&digest[..8]);
     template["metadata"]["annotations"][REVISION_ANNOTATION] = revision.into();
     Ok(template)
 }

@@ -28,7 +28,7 @@ const FOREIGN_FORMATS: &[(&[u8], &str)] = &[
 
 /// Returns `None` for a blank line.
 pub(crate) fn decode(line: &[u8]) -> Parsed<Option<Record>> {
-    let line = line.strip_prefix(b"\xef\xbb\xbf").unwrap_or(line).trim_ascii();
+    let line = slotward_config::strip_bom(line).unwrap_or(line).trim_ascii();
     if line.is_empty() {
         return Ok(None);
     }

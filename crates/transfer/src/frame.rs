@@ -31,7 +31,7 @@ impl LineParser {
     /// # Errors
     /// [`Error::Line`] if the line is invalid.
     pub fn parse(&mut self, number: u64, text: &[u8]) -> Result<Option<Line>, Error> {
-        let text = text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(text);
+        let text = slotward_config::strip_bom(text).unwrap_or(text);
         match (text.len() <= MARKER_BYTES_MAX).then(|| serde_json::from_slice(text)) {
             Some(Ok(Marker::Begin)) => self.unfinished += 1,
             Some(Ok(Marker::End)) => self.unfinished -= 1,

@@ -81,7 +81,10 @@ pub(crate) const CRATES: &[Crate] = &[
     impure("http", &["types", "system", "tls"]),
     impure("client", &["types", "net", "resp", "config", "tls", "topology"]),
     impure("deployment", &["client", "resp", "tls", "topology", "types"]),
-    impure("transfer", &["deployment", "client", "rdb", "resp", "tls", "topology", "types"]),
+    impure(
+        "transfer",
+        &["config", "deployment", "client", "rdb", "resp", "tls", "topology", "types"],
+    ),
     impure(
         "console",
         &[

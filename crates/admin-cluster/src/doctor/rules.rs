@@ -14,6 +14,7 @@ mod survival;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use indicatif::HumanBytes;
 use serde::Serialize;
 use slotward_config::MemoryPlan;
 use slotward_types::host_port;
@@ -137,18 +138,6 @@ fn hit_if_any(
 fn nodes_matching(facts: &Facts, predicate: impl Fn(&Diagnostics) -> bool) -> Vec<String> {
     let matching = facts.reachable().filter(|(_, reply)| predicate(reply));
     matching.map(|(node, _)| node.address.clone()).collect()
-}
-
-/// Formats a byte count for display.
-fn format_bytes(bytes: u64) -> String {
-    let units = ["B", "KB", "MB", "GB", "TB"];
-    let mut value = bytes as f64;
-    let mut unit = 0;
-    while value >= 1024.0 && unit + 1 < units.len() {
-        value /= 1024.0;
-        unit += 1;
-    }
-    if unit == 0 { format!("{bytes} B") } else { format!("{value:.1} {}", units[unit]) }
 }
 
 // --- loss of data or availability, now or with the next failure
@@ -360,8 +349,8 @@ fn container_memory(facts: &Facts) -> Vec<RuleHit> {
     let hits = findings.into_iter().map(|((container, limit, planned), nodes)| {
         let what = format!(
             "the container is limited to {}, and maxmemory is {}",
-            format_bytes(container),
-            format_bytes(limit)
+            HumanBytes(container),
+            HumanBytes(limit)
         );
         let advice = format!(
             "The OOM killer may terminate a node in a snapshot or full sync. Raise the container's \
@@ -388,8 +377,8 @@ fn memory_overcommitted(facts: &Facts) -> Vec<RuleHit> {
     }
     let mut all = Vec::new();
     for (host, (wanted, total, is_unlimited, nodes)) in hosts {
-        let wanted_text = format_bytes(wanted);
-        let total_text = format_bytes(total);
+        let wanted_text = HumanBytes(wanted);
+        let total_text = HumanBytes(total);
         if total > 0 && wanted > total {
             let what =
                 format!("nodes on {host} may take {wanted_text}, and the machine has {total_text}");
@@ -793,7 +782,7 @@ fn large_keys(facts: &Facts) -> Vec<RuleHit> {
         facts,
         |reply| &reply.large_keys,
         LARGE_BYTES,
-        format_bytes,
+        |bytes| HumanBytes(bytes).to_string(),
         "some keys are very large",
         "Split them: reading, moving or deleting a whole key blocks other clients.",
     )
@@ -857,7 +846,7 @@ fn memory_imbalance(facts: &Facts) -> Vec<RuleHit> {
     let large = shards.iter().filter(|(_, bytes)| is_large(*bytes));
     let what = format!(
         "this master has more than twice the data of an average one ({})",
-        format_bytes(mean)
+        HumanBytes(mean)
     );
     let advice = "slotward cluster rebalance --by memory";
     hit_if_any(Level::Hint, what, large.map(|(node, _)| node.address.clone()).collect(), advice)

@@ -156,11 +156,7 @@ impl Archive<'_> {
 pub(crate) fn checksum(value: &serde_json::Value) -> String {
     let mut value = value.clone();
     value.sort_all_objects();
-    hex(&Sha256::digest(value.to_string()))
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(Sha256::digest(value.to_string()))
 }
 
 /// A reader or writer that counts and hashes the bytes passing through.
@@ -186,7 +182,7 @@ impl<T> Hashed<T> {
         FileDigest {
             name: self.name.clone(),
             bytes: self.bytes,
-            sha256: hex(&self.digest.clone().finalize()),
+            sha256: hex::encode(self.digest.clone().finalize()),
         }
     }
 }

@@ -205,8 +205,7 @@ impl Lines<'_> {
                 return self.check_end().map(|()| None);
             }
             self.number += 1;
-            let start =
-                text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&text).trim_ascii_start();
+            let start = slotward_config::strip_bom(&text).unwrap_or(&text).trim_ascii_start();
             if !text.ends_with(b"\n") && matches!(start.first(), None | Some(b'{')) {
                 let bytes =
                     self.input.by_ref().take(LINE_BYTES_MAX).read_until(b'\n', &mut text)?;

@@ -155,9 +155,8 @@ mod tests {
 
     #[test]
     fn moved_log_file_is_reopened() {
-        let directory = std::env::temp_dir().join(format!("slotward-log-{}", std::process::id()));
-        std::fs::create_dir_all(&directory).unwrap();
-        let (path, moved) = (directory.join("log"), directory.join("log.1"));
+        let directory = tempfile::tempdir().unwrap();
+        let [path, moved] = ["log", "log.1"].map(|name| directory.path().join(name));
         let mut log = LogFile::open(path.clone()).unwrap();
         log.write_all(b"one\n").unwrap();
         std::fs::rename(&path, &moved).unwrap();
@@ -166,7 +165,6 @@ mod tests {
         File::create(&path).unwrap();
         log.write_all(b"three\n").unwrap();
         let texts = [&moved, &path].map(|path| std::fs::read_to_string(path).unwrap());
-        std::fs::remove_dir_all(&directory).unwrap();
         assert_eq!(texts, ["one\n", "three\n"]);
     }
 }
