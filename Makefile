@@ -86,7 +86,7 @@ tidy:
 	cargo xtask tidy
 
 clean:
-	rm -rf target .venv tests/support/node/node_modules crates/console/node_modules
+	rm -rf target .venv tests/support/node/node_modules crates/access/console/node_modules
 
 # Releases
 

@@ -21,7 +21,7 @@ PROGRAM = "slotward"
 # Crates that say nothing themselves have the text in files with these beginnings.
 TEXTS = ("LICENSE", "LICENCE", "COPYING", "NOTICE", "COPYRIGHT", "UNLICENSE")
 # The console's page is in the program, too, and with it what its makers vendored.
-PAGE = ROOT / "crates/console"
+PAGE = ROOT / "crates/access/console"
 
 
 def cargo(*arguments: str) -> str:

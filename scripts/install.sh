@@ -118,10 +118,10 @@ node_modules() {
 
 # Installs the console's lint and test tools from its lock file.
 page_modules() {
-    if ! cmp -s crates/console/package-lock.json crates/console/node_modules/.installed; then
-        say "installing Node packages of crates/console"
-        npm ci --prefix crates/console --no-audit --no-fund --loglevel=error >/dev/null
-        cp crates/console/package-lock.json crates/console/node_modules/.installed
+    if ! cmp -s crates/access/console/package-lock.json crates/access/console/node_modules/.installed; then
+        say "installing Node packages of crates/access/console"
+        npm ci --prefix crates/access/console --no-audit --no-fund --loglevel=error >/dev/null
+        cp crates/access/console/package-lock.json crates/access/console/node_modules/.installed
     fi
 }
 

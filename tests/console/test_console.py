@@ -67,7 +67,7 @@ def console(cluster, tmp_path_factory):
     if "PAGE" not in os.environ:
         yield Console(cluster.console_url)
         return
-    # PAGE=crates/console/page: who writes the page need not build.
+    # PAGE=crates/access/console/page: who writes the page need not build.
     port = free_port()
     command = [BINARY, "console", "--cluster", f"{HOST}:{cluster.ports[0]}", "--listen", f"{HOST}:{port}",
                "--page", ROOT / os.environ["PAGE"]]

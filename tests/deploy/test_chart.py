@@ -169,7 +169,7 @@ def test_settings_reach_the_node_as_typed():
 
 
 def test_the_chart_knows_the_settings_that_take_text():
-    operator = (ROOT / "crates/operator/src/settings.rs").read_text()
+    operator = (ROOT / "crates/tools/operator/src/settings.rs").read_text()
     scalars = re.findall(r'"(.+)"', operator.split("const SCALAR_TEXTS")[1].split(";")[0])
     names = set()
     for line in (ROOT / "docs/reference/configuration.md").read_text().splitlines():

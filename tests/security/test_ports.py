@@ -42,7 +42,7 @@ def request(port, method, path, headers=None, tls=None):
 
 def http_routes(port):
     listed = request(port, "GET", "/absent")[1].partition("available paths:")[2].split()
-    calls = re.findall(r'^    (get|post)\("(.*?)"', (ROOT / "crates/console/src/api/mod.rs").read_text(), re.M)
+    calls = re.findall(r'^    (get|post)\("(.*?)"', (ROOT / "crates/access/console/src/api/mod.rs").read_text(), re.M)
     assert len(listed) > 5 and len(calls) > 20
     return [("GET", path.rstrip("*")) for path in listed] + [(m.upper(), f"/console/api/{name}") for m, name in calls]
 

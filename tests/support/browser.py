@@ -8,7 +8,7 @@ import shutil
 import pytest
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
-AXE = ROOT / "crates/console/node_modules/axe-core/axe.min.js"
+AXE = ROOT / "crates/access/console/node_modules/axe-core/axe.min.js"
 # Without them Chromium asks Google's servers for this and that at each start.
 QUIET = ["--disable-gpu", "--disable-quic", "--no-first-run", "--disable-background-networking",
          "--disable-component-update", "--disable-sync"]

@@ -1,4 +1,4 @@
-"""Hands the history to a checker that we did not write: see crates/xtask/src/linearizability.rs."""
+"""Hands the history to a checker that we did not write: see crates/dev/xtask/src/linearizability.rs."""
 
 import os
 import subprocess
