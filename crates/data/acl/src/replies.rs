@@ -131,7 +131,7 @@ pub fn generate_password<E: Display>(
     let digits = bits.unsigned_abs().div_ceil(4) as usize;
     let mut bytes = vec![0; digits.div_ceil(2)];
     fill(&mut bytes).map_err(|error| format!("ERR cannot generate a random password: {error}"))?;
-    let mut text: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+    let mut text = hex::encode(bytes);
     text.truncate(digits);
     Ok(text)
 }

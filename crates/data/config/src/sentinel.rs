@@ -2,11 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use slotward_types::NodeId;
+use slotward_types::{Levenshtein, NodeId};
 
 use crate::Kind;
 use crate::field::{BadValue, Field};
-use crate::store::distance;
 use crate::text::bytes_of;
 use crate::values::SentinelAddress;
 
@@ -294,7 +293,7 @@ pub(crate) fn public_arg_count(line: &[String]) -> usize {
     // A misspelled directive may also contain a password.
     let typos_max = if is_known { 0 } else { 3 };
     let is_match = |(name, _): &&(&str, usize)| {
-        kind.len() < 64 && distance(kind.as_bytes(), name.as_bytes()) <= typos_max
+        kind.len() < 64 && Levenshtein::between(&kind, name) <= typos_max
     };
     PASSWORD_INDEXES.iter().find(is_match).map_or(line.len(), |(_, words)| *words).min(line.len())
 }

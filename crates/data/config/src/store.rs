@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use slotward_types::glob_match_nocase;
+use slotward_types::{Levenshtein, glob_match_nocase};
 
 use crate::field::BadValue;
 use crate::load::LoadError;
@@ -392,25 +392,10 @@ pub fn closest_name(name: &str) -> Option<&'static str> {
     }
     SETTINGS
         .iter()
-        .map(|row| (distance(name.as_bytes(), row.name.as_bytes()), row.name))
+        .map(|row| (Levenshtein::between(&name, row.name), row.name))
         .min()
         .filter(|&(distance, _)| distance <= (name.len() / 3).max(2))
         .map(|(_, known)| known)
-}
-
-/// Levenshtein distance.
-pub(crate) fn distance(from: &[u8], to: &[u8]) -> usize {
-    let mut row: Vec<usize> = (0..=to.len()).collect();
-    for (i, a) in from.iter().enumerate() {
-        let mut diagonal = row[0];
-        row[0] = i + 1;
-        for (j, b) in to.iter().enumerate() {
-            let replaced = diagonal + usize::from(a != b);
-            diagonal = row[j + 1];
-            row[j + 1] = replaced.min(row[j] + 1).min(row[j + 1] + 1);
-        }
-    }
-    row[to.len()]
 }
 
 /// A cross-setting constraint: the setting to report, the error message and the predicate.

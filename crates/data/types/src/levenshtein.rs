@@ -9,6 +9,13 @@ pub struct Levenshtein<'w> {
 }
 
 impl<'w> Levenshtein<'w> {
+    /// The distance between two whole words.
+    pub fn between(word: &'w str, text: &str) -> usize {
+        let mut edits = Levenshtein::new(word);
+        text.chars().for_each(|ch| edits.push(ch));
+        edits.distance()
+    }
+
     /// Starts with an empty text.
     pub fn new(word: &'w str) -> Levenshtein<'w> {
         Levenshtein { word, distances: (0..=word.chars().count()).collect() }

@@ -189,9 +189,7 @@ impl ReplicaSinks {
 /// A random 40-character EOF marker, with a negligible chance of occurring in the data.
 pub(super) fn new_eof_mark() -> [u8; 40] {
     let mut mark = [0; 40];
-    for (pair, byte) in mark.as_chunks_mut::<2>().0.iter_mut().zip(random_bytes::<20>()) {
-        pair.copy_from_slice(format!("{byte:02x}").as_bytes());
-    }
+    hex::encode_to_slice(random_bytes::<20>(), &mut mark).expect("two digits for each byte");
     mark
 }
 

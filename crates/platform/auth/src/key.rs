@@ -37,7 +37,7 @@ impl Key {
     }
 
     pub(crate) fn to_hex(self) -> String {
-        self.0.iter().map(|byte| format!("{byte:02x}")).collect()
+        hex::encode(&self.0[..])
     }
 
     pub(crate) fn from_hex(text: &str) -> Option<Key> {

@@ -20,8 +20,7 @@ use super::session::{Header, Request};
 /// The headers that protect a request's body.
 pub(super) fn checksums(request: &Request<'_>) -> Vec<Header> {
     let sha256 = digest::digest(&digest::SHA256, request.body);
-    let hex = sha256.as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
-    let mut headers = vec![("x-amz-content-sha256", hex)];
+    let mut headers = vec![("x-amz-content-sha256", hex::encode(sha256))];
     // Object Lock and batch deletes require a checksum, and all stores support MD5.
     if request.method == Method::PUT || request.query.iter().any(|(name, _)| *name == "delete") {
         headers.push(("content-md5", BASE64.encode(Md5::digest(request.body))));
