@@ -139,7 +139,7 @@ fn parse_identities(text: &str) -> anyhow::Result<Vec<Box<dyn Identity + Send + 
 mod tests {
     use super::*;
 
-    /// These messages come from `third_party/age-messages`.
+    /// age translates its messages, and falls back to English unless a language is selected.
     #[test]
     fn errors_of_age_are_in_english() {
         assert_eq!(DecryptError::InvalidMac.to_string(), "Header MAC is invalid");
