@@ -4,6 +4,9 @@
 //! Works as an ordinary client of a node, a group or a cluster. Files and progress displays belong to
 //! the caller.
 //!
+//! Collections are imported with `RESTORE`, the only command that checks for an existing key and
+//! writes a whole value with its TTL in one step.
+//!
 //! **Invariants:** memory use depends on the largest value, not on the number of keys. A key is
 //! imported by one command, so it is complete or untouched. Every omitted key is counted.
 

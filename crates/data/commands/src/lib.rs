@@ -6,6 +6,8 @@
 //! seed); they do no I/O and never block. The server passes its own commands (`INFO`, `CLUSTER`…)
 //! to [`Registry::new`], marked [`Run::Node`].
 //!
+//! A handler never waits. A blocking command returns its keys, and is retried when one changes.
+//!
 //! **Invariant:** code outside the table never matches on command names; policy is expressed as
 //! flags.
 

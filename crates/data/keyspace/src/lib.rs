@@ -4,6 +4,11 @@
 //! offloading and memory accounting. Commands, replication, eviction policy and clocks live elsewhere: time is
 //! passed in as `now`.
 //!
+//! A table's expiry index holds only the keys that expire within ten seconds, and an incremental
+//! scan refills it. Long TTLs therefore cost almost nothing. Defragmentation leaves keys in their
+//! buckets, so snapshots and scans are unaffected. Strings of 32 KiB or more are shared with the
+//! network buffers.
+//!
 //! **Invariants:** a table is accessed only while its slot is held; an entry occupies exactly one
 //! position in one table; a snapshot receives every entry that existed at its start exactly once,
 //! as of that moment.

@@ -16,6 +16,12 @@
 //! - Each Chinese character is a token. A query word is matched as phrases of its characters.
 //! - Terms are expanded under `-` and `~` and in a `KNN` pre-filter, as in Redis 8.
 //!
+//! Broad queries combine bitmaps in windows of 512 documents. Queries wait during a bulk insert, so
+//! its batches are sized to take under a millisecond. Deletions do not renumber documents, because
+//! suspended queries hold their IDs. Vector search keeps several candidates in the upper HNSW
+//! layers, because a single one often ends in the wrong cluster. Query threads run at worker
+//! priority, or queries would time out on a busy machine.
+//!
 //! **Invariants:** a query sees each document that existed when it began exactly once. Limits on
 //! result memory and nesting depth are checked in advance. A document is indexed completely or not
 //! at all.

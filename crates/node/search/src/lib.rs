@@ -1,4 +1,4 @@
-//! The `FT.*` command table and helpers shared by its handlers.
+//! The search subsystem: the `FT.*` commands and their fan-out. `slotward_indexer` keeps the indexes.
 
 mod aggregate;
 mod collect;

@@ -1,5 +1,8 @@
 //! Assembles and runs a data node: listeners, workers, timers and the HTTP port.
 //!
+//! Replies are written after all ready connections have run, because waking a client costs more
+//! than several commands.
+//!
 //! **Invariant:** only this crate knows all subsystems. Nothing below depends on it.
 
 mod commands;

@@ -6,7 +6,7 @@
 //! rollback/<that name>.replayed     empty; exists once a replay of the file has begun
 //! ```
 //!
-//! `persistence/rollback.rs` writes them. **Invariant:** the size limit never removes the newest file.
+//! `rollback.rs` writes them. **Invariant:** the size limit never removes the newest file.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read, Seek, SeekFrom};

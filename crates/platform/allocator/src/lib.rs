@@ -3,6 +3,11 @@
 //! It counts the bytes in use, so that `maxmemory` can be checked on every command, and tells the
 //! defragmenter which allocations to move.
 //!
+//! Slabs serve up to 128 bytes, in classes 8 or 2 bytes apart. jemalloc needs a build option for
+//! 8-byte classes, which `cargo install` does not set. jemalloc's decay time is one second instead
+//! of ten, which saves memory during bulk loads. Defragmentation flushes the workers' caches first,
+//! because a cached block pins its page.
+//!
 //! **Invariant:** allocating and freeing never call back into the global allocator.
 
 #![allow(unsafe_code)]

@@ -5,6 +5,9 @@
 //! include a random cluster key, so membership survives password changes. Users and permissions
 //! belong to `acl`, encryption to `tls`.
 //!
+//! The handshake precedes HTTP/2, so no gRPC method can be left unguarded. Members use a cluster
+//! key, so a password rotation cannot lock out one that is offline.
+//!
 //! **Invariant:** once a [`Keyring`] enforces authentication, only an explicit setting disables
 //! enforcement.
 

@@ -6,6 +6,10 @@
 //!
 //! A module is trusted. The unsafe code here assumes that it keeps the ABI's rules for pointers.
 //!
+//! An unsupported function must be null for a feature test, yet not crash the node when called.
+//! Only a signal handler can do both. Built-in writes, expiry and eviction do not wait for a
+//! module.
+//!
 //! **Invariants:** a module's code runs on one thread at a time, and always on the same one if it
 //! could tell. A thread never waits for a slot or for another module while it holds a module's lock.
 

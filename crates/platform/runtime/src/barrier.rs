@@ -231,7 +231,7 @@ impl Barrier {
     }
 
     /// The multi-slot lock, held by an operation that may wait for a slot while it holds another.
-    /// Used only by `execution::locking`.
+    /// Used only by the engine's `locks`.
     pub fn multi_slot_lock(&self) -> &Arc<tokio::sync::RwLock<()>> {
         &self.multi_slot_lock
     }

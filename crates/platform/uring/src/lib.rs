@@ -5,6 +5,11 @@
 //! is independent of RESP. The runtime still sleeps in `epoll`, with the ring as one of its
 //! descriptors. A [`FileRing`] is a separate ring, whose thread reads files for the others.
 //!
+//! Only plain TCP clients use the ring. A round with a single reply uses `send`, which is cheaper.
+//! A client that sends 8 KiB at once is read with system calls, which saves a copy and applies TCP
+//! backpressure. If buffers run short, a socket that has not been read for a second releases its
+//! own.
+//!
 //! **Invariants:** bytes arrive in order and exactly once, on either read path. An unread socket
 //! soon stops receiving, and its excess data waits in the ring's buffers, not on the heap. The
 //! kernel never holds a freed address or a closed descriptor.

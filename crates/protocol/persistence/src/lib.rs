@@ -4,6 +4,8 @@
 //! server, or a [`MemoryDisk`] in tests, which drops unsynced data, tears writes and injects
 //! faults.
 //!
+//! A repair saves the bytes that it cuts off.
+//!
 //! **Invariants:** a file is replaced only once its replacement is durable; data covered by a
 //! failed `fsync` is never considered durable.
 

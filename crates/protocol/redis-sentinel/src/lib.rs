@@ -25,6 +25,9 @@
 //! The sentinels' Raft group takes over groups that consist only of Slotward nodes ([`Survey`]).
 //! The monitor then only observes ([`Monitor::set_suspended`]).
 //!
+//! The votes and epochs stay outside the Raft log, so Redis Sentinels can be replaced one at a
+//! time. Servers without leases could not uphold the log's guarantees anyway.
+//!
 //! **Invariants:** one vote per master and epoch, even across restarts; a master's configuration is
 //! only replaced by one with a higher epoch.
 

@@ -3,6 +3,8 @@
 //! Most modules are one subcommand of `slotward cluster`. [`ManagedCluster`] serves the Kubernetes
 //! operator.
 //!
+//! It does not depend on `server` or `admin-data`, so the operator builds without them.
+//!
 //! **Invariants:** a running cluster is changed only through RESP commands. No state is kept: pid
 //! files show what runs locally, and the nodes report the rest.
 

@@ -4,6 +4,9 @@
 //! `redis-sentinel`, and the binary acts as those programs when invoked by their names.
 //! `slotward cluster` is for operators. This crate owns process startup (settings, logging, PID
 //! file), not the servers' behaviour.
+//!
+//! It passes the server a function that starts an embedded sentinel, so neither crate depends on
+//! the other. A process with a password in its arguments re-executes itself without it.
 
 mod health;
 mod log;

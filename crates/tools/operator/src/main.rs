@@ -3,6 +3,11 @@
 //! Pods belong to StatefulSets and sentinels run failovers, so a cluster works without the operator.
 //! Each reconciliation starts from the observed state and takes one step.
 //!
+//! The names of its objects match the chart's, so that it can adopt a release. Settings go into the
+//! configuration file, because some apply only at startup, and a rolling update stops at the first
+//! pod that they break. It does not use StatefulSet partitions, which order pods by ordinal and not
+//! by role.
+//!
 //! **Invariants:** the operator never deletes a volume claim that still has a volume, and changes only
 //! the objects that its resource owns or adopts.
 

@@ -1,7 +1,7 @@
 //! Command observability: command logs, `MONITOR`, latency monitoring and hot keys.
 //!
 //! Every command ends in `ExecutionContext::finish_command`, which compares its duration and reply size
-//! with the [`LogThresholds`]. Only commands that reach them take the slow path in `execution`;
+//! with the [`LogThresholds`]. Only commands that reach them take the slow path in the engine;
 //! while `MONITOR` or `HOTKEYS` is active, all do.
 //!
 //! **Invariant:** arguments that the command table marks as secret are never exposed.

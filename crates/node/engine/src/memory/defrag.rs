@@ -1,4 +1,4 @@
-//! When to defragment, and with how much CPU time. The work is done in `execution::defrag`.
+//! When to defragment, and with how much CPU time. The server's `defrag` does the work.
 
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 

@@ -7,6 +7,9 @@
 //! keys. [`super::backpressure`] delays writers meanwhile.
 //!
 //! Eviction starts with no slot locked and only uses `try_lock`.
+//!
+//! Temporary memory causes no eviction. During a snapshot, evicting a key copies its whole bucket,
+//! so counting those copies would empty the cache.
 
 use std::rc::Rc;
 use std::sync::atomic::Ordering;

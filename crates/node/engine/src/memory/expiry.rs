@@ -5,6 +5,8 @@
 //! about 1 in [`KEYS_PER_STALE`] volatile keys is already expired. Each slice removes slightly more
 //! keys than clients added since the last one. This bounds the backlog under any workload, and no
 //! slice takes much longer than those writes did.
+//!
+//! Replicas wait for their master's deletions, but maintain the expiry index for a promotion.
 
 use std::ops::Range;
 use std::rc::Rc;

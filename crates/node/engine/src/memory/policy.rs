@@ -1,6 +1,6 @@
 //! Eviction policies and the candidate pool for `maxmemory`.
 //!
-//! Keys are removed in `execution::eviction`.
+//! Keys are removed in [`super::eviction`].
 
 use std::time::Duration;
 

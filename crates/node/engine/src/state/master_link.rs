@@ -1,4 +1,4 @@
-//! The shared state and target of the link to the master. `replication/follower.rs` drives the link.
+//! The shared state and target of the link to the master. `slotward_replica` drives the link.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};

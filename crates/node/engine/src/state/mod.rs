@@ -1,6 +1,6 @@
 //! The state that commands share with the tasks of persistence, replication and the cluster.
 //!
-//! Commands read it and append to the log. The tasks, in the layers above `execution`, drive it.
+//! Commands read it and append to the log. The tasks, in the crates above the engine, drive it.
 //! Nothing here knows the node, so the path of a command depends on none of those tasks.
 
 pub mod aof;

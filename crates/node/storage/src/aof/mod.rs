@@ -1,7 +1,7 @@
 //! The AOF: a reader of the replication log that runs on a dedicated thread.
 //!
 //! The [`writer`] thread appends new log bytes to a file and fsyncs according to `appendfsync`. No
-//! other thread blocks on the disk. Replies that require durability are held (`execution/aof_release.rs`), and one
+//! other thread blocks on the disk. Replies that require durability are held by the engine, and one
 //! fsync releases them all. [`rewrite`] compacts the AOF into a snapshot plus later writes;
 //! [`load`] reads it at startup.
 //!

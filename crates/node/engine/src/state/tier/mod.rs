@@ -1,6 +1,6 @@
 //! A node's tier: its store, and the state that workers share with the threads that fill it.
 //!
-//! `tier` in the server offloads and compacts, and `execution::tier` in the node loads.
+//! `slotward_tiering` offloads and compacts, and `hooks::tier` loads.
 
 mod file;
 mod permits;
