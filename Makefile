@@ -14,7 +14,7 @@ endif
 .PHONY: help up down status failover check test test-all test-rest tests-only coverage fix fmt docs tidy clean build test-tools bench bench-guards bench-deployments \
 	growth ship package test-rules monitoring test-packages test-upgrade test-clients test-modules test-tier test-s3 conformance torture \
 	fuzz asan asan-build soak scenarios drill drill-history far test-regions test-outage test-compose test-kubernetes test-image \
-	test-partitions test-checkers test-large test-lifecycle
+	test-partitions test-checkers test-large test-lifecycle advisories
 
 help:
 	@echo "make up          build, then start a cluster of 6 data nodes and 3 sentinels"
@@ -36,7 +36,7 @@ help:
 	@echo "Long suites (tests/README.md): scenarios torture conformance soak fuzz asan drill far"
 	@echo "  drill-history monitoring test-upgrade test-clients test-s3 test-packages test-partitions test-checkers"
 	@echo "  test-modules test-tier test-large test-regions test-outage test-compose test-kubernetes test-image"
-	@echo "  test-lifecycle"
+	@echo "  test-lifecycle advisories"
 
 # A local cluster
 
@@ -202,6 +202,10 @@ test-clients: build test-tools
 	@scripts/install.sh clients libraries
 	unshare -rn sh -c 'ip link set lo up && $(PYTHON) -m long.libraries $(if $(DRIVERS),--drivers $(DRIVERS))'
 	unshare -rn sh -c 'ip link set lo up && $(PYTEST) -s tests/long/client_suite.py tests/long/proxy_clients.py tests/long/active_clients.py'
+
+advisories:
+	@scripts/install.sh advisories
+	.venv/deny/bin/cargo-deny --locked check advisories
 
 test-s3: build test-tools
 	@scripts/install.sh s3

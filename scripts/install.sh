@@ -328,6 +328,7 @@ for part in "$@"; do
     libraries) library_drivers ;;
     applications) applications ;;
     s3) s3_servers ;;
+    advisories) cargo_deny ;;
     page) need_page && apt_install && newer_node && page_modules ;;
     test) test_tools ;;
     test-all) all_test_tools ;;

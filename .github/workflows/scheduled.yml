@@ -18,6 +18,7 @@ jobs:
       fail-fast: false
       matrix:
         target:
+          - advisories
           - asan
           - conformance
           - coverage
