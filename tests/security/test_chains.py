@@ -159,7 +159,8 @@ def test_concatenated_files_may_each_have_a_byte_order_mark(start_node, files, t
 @pytest.mark.parametrize("mark", ["-addreject", "-addtrust"])
 def test_a_ca_may_be_rejected_for_clients(start, files, tmp_path, mark):
     bundle = tmp_path / "ca.pem"
-    subprocess.run(["openssl", "x509", "-in", files.certificate("root"), mark, "clientAuth", "-out", bundle], check=True)
+    root = files.certificate("root")
+    subprocess.run(["openssl", "x509", "-in", root, mark, "clientAuth", "-out", bundle], check=True)
     port = free_port()
     start("--tls-port", port, *options(files)[:-1], bundle)
     assert answers(port, context(files, ssl.PROTOCOL_TLS_CLIENT, "plain")) == (mark == "-addtrust")
