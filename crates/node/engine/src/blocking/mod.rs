@@ -67,6 +67,7 @@ pub struct BlockedCommand {
     args: OwnedArgs,
     db: DbIndex,
     protocol: Protocol,
+    no_touch: bool,
     deadline: Option<UnixMillis>,
     /// The slots of all the command's keys, ascending.
     slots: Vec<Slot>,
@@ -264,6 +265,7 @@ impl BlockedCommand {
         Caller {
             db: self.db,
             protocol: self.protocol,
+            no_touch: self.no_touch,
             last_command: self.id.0,
             ..Caller::of(self.client.clone())
         }
@@ -326,6 +328,7 @@ impl ExecutionContext<'_> {
             slots,
             db: self.caller.db,
             protocol: self.caller.protocol,
+            no_touch: self.caller.no_touch,
             deadline: wait_for.deadline,
             partial_reply: Mutex::new(partial_reply),
             retry: wait_for.retry_at.map(|at| (wait_for.keys.start, watch::Sender::new(at))),
@@ -438,7 +441,7 @@ impl ExecutionContext<'_> {
         is_deleted: bool,
     ) -> Option<UnblockReply> {
         let mut conn = Conn::local(wait.caller());
-        let mut unit = Unit::default();
+        let mut unit = Unit { was_blocked: true, ..Unit::default() };
         let mut reply = Reply::new(Vec::new(), wait.protocol);
         let ExecutionContext { worker, admission, effects, last_tick, .. } = self;
         let attempt = ExecutionContext::new(
@@ -571,6 +574,7 @@ fn wait_without_keys(
         args: OwnedArgs::default(),
         db: caller.db,
         protocol: caller.protocol,
+        no_touch: caller.no_touch,
         deadline,
         slots: Vec::new(),
         required_slots: Vec::new(),

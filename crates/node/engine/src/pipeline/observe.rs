@@ -41,8 +41,7 @@ impl ExecutionContext<'_> {
             return;
         }
         // A script was sent to monitors before it ran, and a blocked command when it blocked.
-        let was_blocked = self.session.mailbox().client().id != self.caller.client.id;
-        if !was_blocked && !info.flags.contains(Flags::SKIP_MONITOR) {
+        if !self.unit.was_blocked && !info.flags.contains(Flags::SKIP_MONITOR) {
             self.feed_monitors(id, argv);
         }
         if !self.effects.is_scripted() {

@@ -46,6 +46,8 @@ pub struct Unit {
     /// The buffer of a large request, which may become a value, and its capacity.
     pub(crate) large_request: Option<Box<(Bytes, usize)>>,
 
+    /// It is a blocked client's command, which a writer runs again.
+    pub(crate) was_blocked: bool,
     /// `EXEC` was just received.
     pub exec_requested: bool,
     /// A `REPLICAOF` deferred until the transaction ends.
