@@ -12,6 +12,7 @@ use super::membership::{advance, committed};
 use super::protocol::{ActiveRequest, Admission, MasterReport};
 use super::route::{Destination, peer_named};
 use super::session::Session;
+use super::version;
 use crate::protocol::Request;
 use crate::status::report;
 use crate::{dial, members, pairing};
@@ -40,10 +41,6 @@ impl Session {
 async fn take_step(node: &Arc<Node>, own: &Membership) -> anyhow::Result<()> {
     let mut next = own.clone();
     match own.phase {
-        // An earlier release has founded the group, and has not raised its version.
-        _ if own.merge_version < Membership::MERGE_VERSION => {
-            next.merge_version = Membership::MERGE_VERSION;
-        }
         Phase::Joining => next = request_admission(node, own).await?,
         Phase::Left => {
             for peer in own.peers() {
@@ -56,6 +53,11 @@ async fn take_step(node: &Arc<Node>, own: &Membership) -> anyhow::Result<()> {
             return advance(node, own, None).await;
         }
         _ if own.has_links_to_close() && has_applied(node, own).await? => next.confirm_closed(),
+        // An earlier release has founded the group, and has not raised its version.
+        _ if own.merge_version < Membership::MERGE_VERSION => {
+            version::check_group(node, own).await?;
+            next.merge_version = Membership::MERGE_VERSION;
+        }
         // Once the other regions have forgotten this one, they acknowledge nothing more. That they had
         // everything is therefore committed first.
         Phase::Leaving if super::region_status(node).await.is_drained() => next.phase = Phase::Left,

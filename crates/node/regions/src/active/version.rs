@@ -7,6 +7,7 @@ use slotward_engine::Node;
 use slotward_regions::active::{Membership, TooOld};
 
 use super::protocol::ActiveRequest;
+use super::route::Destination;
 use crate::connection::Connection;
 use crate::protocol::Request;
 use crate::{dial, members};
@@ -32,4 +33,16 @@ pub(super) async fn of_region(node: &Arc<Node>) -> anyhow::Result<u8> {
         check_node(&mut dial::member(node, member.id).await?).await.context(member.address)?;
     }
     Ok(Membership::MERGE_VERSION)
+}
+
+/// Fails if any node of any region is too old. Call before the group's merge version is raised: nodes
+/// of 0.5.0 pass it on without asking, so it would reach older ones through them.
+pub(super) async fn check_group(node: &Arc<Node>, own: &Membership) -> anyhow::Result<()> {
+    of_region(node).await?;
+    for peer in own.peers() {
+        let version = Destination::new(node, own, peer.id).call(ActiveRequest::RegionVersion).await;
+        let checked = version.map_err(explain).and_then(|it| Ok(Membership::check_version(it)?));
+        checked.with_context(|| format!("cannot confirm the version of region {}", peer.name))?;
+    }
+    Ok(())
 }
