@@ -16,6 +16,9 @@
 {{- /* It also runs before the memory limit or its policy changes, to check that the keys fit. */}}
 {{- $nodes := lookup "apps/v1" "StatefulSet" .Release.Namespace (printf "%s-node" $name) }}
 {{- $installed := dig "spec" "template" "metadata" "annotations" "slotward.dev/settings" "" $nodes }}
+{{- if and $nodes (not $installed) }}
+{{- fail "this release has a chart before 0.5.0: upgrade it to chart 0.5.0 first" }}
+{{- end }}
 {{- $desired := index (include "slotward.config" . | fromYaml).data "slotward.conf" }}
 {{- $pattern := "(?m)^maxmemory(-policy)? .*$" }}
 {{- $changesMemory := not (deepEqual (regexFindAll $pattern $installed -1) (regexFindAll $pattern $desired -1)) }}
