@@ -82,16 +82,16 @@ def test_monitor_shows_commands_without_secrets(shared_node):
 
 
 def test_monitor_shows_a_blocked_command_once(shared_node):
-    watcher, reader = Connection(shared_node.port), Connection(shared_node.port)
+    watcher, reader, writer = (Connection(shared_node.port) for _ in range(3))
     assert watcher.call("MONITOR") == Status(b"OK")
     reader.send_all([("BLPOP", "jobs", 0)])
     assert b'"BLPOP"' in watcher.read()
-    shared_node.call("LPUSH", "jobs", "job")
+    writer.call("LPUSH", "jobs", "job")
     assert reader.read() == [b"jobs", b"job"]
     reader.call("LLEN", "jobs")
     assert [watcher.read().split(b'"')[1] for _ in range(2)] == [b"LPUSH", b"LLEN"]
-    watcher.close()
-    reader.close()
+    for connection in (watcher, reader, writer):
+        connection.close()
 
 
 def test_the_log_says_who_did_what(start_node):
