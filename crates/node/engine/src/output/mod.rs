@@ -1,6 +1,6 @@
 //! What a caller's unwritten replies depend on, and so when they may be sent.
 //!
-//! Commands record it here. [`writing`](crate::output::writing) waits for the [delays](crate::output::delay) that
+//! Commands record it here. [`writing`] waits for the [delays](delay) that
 //! follow from it, and then clears it.
 
 pub(crate) mod aof_release;
