@@ -626,7 +626,7 @@ settings! {
     /// Address that this replica announces to clients and sentinels.
     replica_announce_ip: String = "replica-announce-ip", "" =>
         row(Text).per_node().alias(&["slave-announce-ip"]);
-    /// Port that this replica announces to clients and sentinels, in place of `tls-port` with `tls-replication`, else of `port`.
+    /// Port that this replica announces, in place of `port`, or of `tls-port` with `tls-replication`.
     replica_announce_port: u16 = "replica-announce-port", "0" =>
         row(PORT).per_node().alias(&["slave-announce-port"]);
     /// Let sentinels list this replica.
