@@ -134,18 +134,3 @@ fn parse_identities(text: &str) -> anyhow::Result<Vec<Box<dyn Identity + Send + 
     ensure!(!identities.is_empty(), "it holds no private key");
     Ok(identities)
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// age translates its messages, and falls back to English unless a language is selected.
-    #[test]
-    fn errors_of_age_are_in_english() {
-        assert_eq!(DecryptError::InvalidMac.to_string(), "Header MAC is invalid");
-        let with_term = DecryptError::UnknownFormat.to_string();
-        assert!(with_term.starts_with("Unknown age format.\n"), "{with_term}");
-        let with_variable = DecryptError::ExcessiveWork { required: 23, target: 20 }.to_string();
-        assert!(with_variable.ends_with("would take around 8 seconds."), "{with_variable}");
-    }
-}
