@@ -3,7 +3,10 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use slotward_commands::Group;
 use slotward_config::Config;
+use slotward_engine::commands::call::NodeCommand;
+use slotward_engine::commands::rows::container;
 use slotward_engine::node::{Node, NodeParams};
 use slotward_failover::NodeRole;
 use slotward_topology::Route;
@@ -23,10 +26,14 @@ fn config(settings: &[(&str, &str)]) -> Config {
     config
 }
 
+/// The server's container, to which the subsystems add their subcommands.
+const SLOTWARD: &[NodeCommand] =
+    &[NodeCommand::container(container("slotward", Group::Server, "1.0.0", "Internal."), &[])];
+
 fn node() -> Arc<Node> {
     let storage = Box::<slotward_storage::Storage>::default();
     let params =
-        NodeParams::new(config(&[("cluster-enabled", "yes")]), &[], vec![storage]).unwrap();
+        NodeParams::new(config(&[("cluster-enabled", "yes")]), &[SLOTWARD], vec![storage]).unwrap();
     let control = Box::new(super::Control::new(None, None, |_, _| Box::pin(async {})));
     Node::new(NodeParams { control, ..params }).unwrap()
 }
