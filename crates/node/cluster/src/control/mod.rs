@@ -480,8 +480,9 @@ fn connect(
         crate::moves::start_task(node, file.member());
     }
     // A master without a lease serves nothing, as required until the sentinels assign a role.
-    // An adopted replica goes on answering reads.
-    node.role.set_role(!node.replication.is_following(), Epoch(0));
+    // A replica that is adopted while it runs goes on answering reads.
+    let is_starting = node.persistence.loading.is_active();
+    node.role.set_role(is_starting || !node.replication.is_following(), Epoch(0));
     DataPlaneControl::new(Arc::clone(node), file.member()).publish(&initial_topology);
     // Epochs of another shard are meaningless in this one.
     let saved =
