@@ -22,7 +22,7 @@ use crate::output::replica_lag;
 use crate::output::replies::Replies;
 use crate::output::writing::{self, REPLY_FLUSH_BYTES, WriteTiming};
 use crate::pipeline::admission::Admission;
-use crate::pipeline::context::{ExecutionContext, Flow, Wait};
+use crate::pipeline::context::{Attempt, ExecutionContext, Flow, Wait};
 use crate::pipeline::parked;
 use crate::pipeline::prepare::{self, PREFETCH_GROUP, PreparedCommand};
 use crate::unit::Unit;
@@ -295,7 +295,7 @@ impl<'b> Batch<'b> {
                 Flow::Outdated => self.refresh_admission()?,
                 Flow::Wait(wait) => {
                     // Boxed to keep the connection's future small.
-                    if Box::pin(self.park(buffer, index, wait)).await? {
+                    if Box::pin(self.park(buffer, index, wait)).await? == Attempt::Done {
                         index += 1;
                         if self.conn.session.receives_pushes {
                             self.context().after_push_client_command();
@@ -325,7 +325,12 @@ impl<'b> Batch<'b> {
     }
 
     /// See [`parked::wait`]. Meanwhile, no keys are evicted for the request and its buffers.
-    async fn park(&mut self, buffer: &[u8], index: usize, wait: Wait) -> Result<bool, CloseReason> {
+    async fn park(
+        &mut self,
+        buffer: &[u8],
+        index: usize,
+        wait: Wait,
+    ) -> Result<Attempt, CloseReason> {
         let buffers = &self.conn.caller.client.buffers;
         let bytes_before = buffers.get(Buffer::Input);
         let mut pooled_buffers = WorkingMemory::default();

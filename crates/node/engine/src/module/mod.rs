@@ -24,6 +24,7 @@ use crate::commands::call::Exec;
 use crate::connection::CloseReason;
 use crate::connection::batch::Batch;
 use crate::node::Node;
+use crate::pipeline::context::Attempt;
 use crate::pipeline::{Completion, Origin, Ready, Request};
 use crate::script::host::{CallError, ScriptHost, ScriptLocks, Session};
 use crate::script::running::{SavedConnState, wait};
@@ -64,11 +65,11 @@ pub(crate) struct ModuleCall {
     started_at: Ticks,
 }
 
-/// Runs a client's command. Returns `false` if it must be admitted again.
+/// Runs a client's command.
 pub(crate) async fn run_parked(
     batch: &mut Batch<'_>,
     request: &Request<'_>,
-) -> Result<bool, CloseReason> {
+) -> Result<Attempt, CloseReason> {
     let Request { id, info, slots, .. } = *request;
     let worker = batch.worker;
     let node = &worker.node;
@@ -81,7 +82,7 @@ pub(crate) async fn run_parked(
     let (barrier_guard, locks) =
         match or_busy(node, (!exclusive).then_some(slots), info.flags, acquire).await {
             Ok(acquired) => acquired,
-            Err(text) => return Ok(batch.context().reject(id, text).is_done()),
+            Err(text) => return Ok(batch.context().reject(id, text).attempt()),
         };
     // Declared in this order, so that the slots are released before the barrier.
     let mut barrier_guard = Some(barrier_guard);
@@ -93,9 +94,9 @@ pub(crate) async fn run_parked(
         .and_then(|admitted| context.check_locked(admitted, &mut locks.locked));
     match ready {
         Ok(ready) => drop(run_locked(batch, ready, locks, &mut barrier_guard).await),
-        Err(stop) => return Ok(context.reject_or_wait(id, stop).is_done()),
+        Err(stop) => return Ok(context.reject_or_wait(id, stop).attempt()),
     }
-    Ok(true)
+    Ok(Attempt::Done)
 }
 
 /// Runs a command under its own locks or those of a transaction, and returns them.

@@ -56,10 +56,19 @@ pub enum Flow {
 }
 
 impl Flow {
-    /// Whether the command has its reply. If not, it must be admitted again.
-    pub fn is_done(&self) -> bool {
-        matches!(self, Flow::Next)
+    /// What this means for a parked command. One that would wait again starts over.
+    pub(crate) fn attempt(&self) -> Attempt {
+        if matches!(self, Flow::Next) { Attempt::Done } else { Attempt::Retry }
     }
+}
+
+/// How the wait of a parked command has ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Attempt {
+    /// The command has its reply.
+    Done,
+    /// It has not run, and must be admitted again.
+    Retry,
 }
 
 /// The reason a command is parked.

@@ -11,28 +11,31 @@ use crate::commands::call::{AsyncHandler, CommandResult, Exec, Handler, HandlerF
 use crate::connection::CloseReason;
 use crate::connection::batch::Batch;
 use crate::node::cluster_change::ConflictRetry;
-use crate::pipeline::context::ExecutionContext;
+use crate::pipeline::context::{Attempt, ExecutionContext};
 use crate::pipeline::{Completion, Origin, Ready, Request, Stop};
 use crate::script;
 
 type ExclusiveHandler = fn(&mut NodeCall<'_>) -> CommandResult;
 
-/// Runs a parked node command. Returns `false` if it must be admitted again.
-pub(crate) async fn run(batch: &mut Batch<'_>, request: &Request<'_>) -> Result<bool, CloseReason> {
+/// Runs a parked node command.
+pub(crate) async fn run(
+    batch: &mut Batch<'_>,
+    request: &Request<'_>,
+) -> Result<Attempt, CloseReason> {
     let node = &batch.worker.node;
     let Exec::Node(handler) = request.info.exec else { unreachable!("not a node command") };
-    let mut is_done = match handler {
+    let mut attempt = match handler {
         Handler::Exclusive(handler) => try_exclusive(batch, request, handler),
-        _ => false,
+        _ => Attempt::Retry,
     };
-    if !is_done {
+    if attempt == Attempt::Retry {
         // This may be slow, so flush earlier replies first.
         match request.flags.contains(Flags::READ) {
             true => batch.flush_before_query().await?,
             false => batch.flush().await?,
         }
         batch.refresh_admission()?;
-        is_done = match handler {
+        attempt = match handler {
             Handler::Exclusive(handler) => run_exclusive(batch, request, handler).await,
             Handler::Async(handler) | Handler::ImmediateOrAsync(_, handler) => {
                 run_async(batch, request, handler).await
@@ -44,7 +47,7 @@ pub(crate) async fn run(batch: &mut Batch<'_>, request: &Request<'_>) -> Result<
             batch.conn.output.depend_on_whole_log(batch.admission.role);
         }
     }
-    if is_done && request.writes() && matches!(handler, Handler::Exclusive(_)) {
+    if attempt == Attempt::Done && request.writes() && matches!(handler, Handler::Exclusive(_)) {
         node.persistence.saves.wait_for_flush_save().await;
     }
     // The command may have made any key ready (`SWAPDB`). So may a suspended script, which only a
@@ -53,50 +56,54 @@ pub(crate) async fn run(batch: &mut Batch<'_>, request: &Request<'_>) -> Result<
         batch.unit.unserved_slots = node.keyspace.ready_slots();
     }
     batch.refresh_admission()?;
-    Ok(is_done)
+    Ok(attempt)
 }
 
-async fn run_async(batch: &mut Batch<'_>, request: &Request<'_>, handler: AsyncHandler) -> bool {
+async fn run_async(batch: &mut Batch<'_>, request: &Request<'_>, handler: AsyncHandler) -> Attempt {
     let mut context = batch.context();
     let ready = match context.readmit(request) {
         Ok(ready) => ready,
-        Err(stop) => return context.reject_or_wait(request.id, stop).is_done(),
+        Err(stop) => return context.reject_or_wait(request.id, stop).attempt(),
     };
     let reply_start = context.reply.len();
     let outcome = working_memory::track(handler(&mut context.node_call(ready, None))).await;
     context.commit_node_call(ready, reply_start, outcome);
-    true
+    Attempt::Done
 }
 
-/// Runs an exclusive command if the worker barrier is available at once. Returns whether it is done.
-fn try_exclusive(batch: &mut Batch<'_>, request: &Request<'_>, handler: ExclusiveHandler) -> bool {
+/// Runs an exclusive command if the worker barrier is available at once.
+fn try_exclusive(
+    batch: &mut Batch<'_>,
+    request: &Request<'_>,
+    handler: ExclusiveHandler,
+) -> Attempt {
     let node = &batch.worker.node;
     let mut context = batch.context();
-    let is_done = node.barrier.try_run(|| {
+    let attempt = node.barrier.try_run(|| {
         let ready = match context.readmit(request) {
             Ok(ready) => ready,
-            Err(stop) => return context.reject_or_wait(request.id, stop).is_done(),
+            Err(stop) => return context.reject_or_wait(request.id, stop).attempt(),
         };
         let reply_start = context.reply.len();
         let outcome = handler(&mut context.node_call(ready, None));
         // A cluster change needs the sentinels, so it starts again on the async path.
         if context.unit.cluster_change.take().is_some() {
             context.reply.truncate(reply_start);
-            return false;
+            return Attempt::Retry;
         }
         context.commit_node_call(ready, reply_start, outcome);
-        true
+        Attempt::Done
     });
-    is_done.unwrap_or(false)
+    attempt.unwrap_or(Attempt::Retry)
 }
 
 /// Runs a command inside the worker barrier. If it requests a cluster change, waits for the
-/// decision and retries on conflict. Returns whether it is done.
+/// decision and retries on conflict.
 async fn run_exclusive(
     batch: &mut Batch<'_>,
     request: &Request<'_>,
     handler: ExclusiveHandler,
-) -> bool {
+) -> Attempt {
     let node = &batch.worker.node;
     let reply_start = batch.scratch.reply.len();
     let retry = ConflictRetry::begin();
@@ -111,19 +118,19 @@ async fn run_exclusive(
         });
         match script::or_busy(node, None, request.flags, action).await {
             Ok(Ok(())) => {}
-            Ok(Err(stop)) => return batch.context().reject_or_wait(request.id, stop).is_done(),
-            Err(busy) => return batch.context().reject(request.id, busy).is_done(),
+            Ok(Err(stop)) => return batch.context().reject_or_wait(request.id, stop).attempt(),
+            Err(busy) => return batch.context().reject(request.id, busy).attempt(),
         }
-        let Some(change) = batch.unit.cluster_change.take() else { return true };
+        let Some(change) = batch.unit.cluster_change.take() else { return Attempt::Done };
         let Err(refusal) =
             node.cluster.control.change_for(&batch.conn.caller.client, *change).await
         else {
-            return true;
+            return Attempt::Done;
         };
         batch.scratch.reply.truncate(reply_start);
         if !retry.should_retry(&refusal).await {
             batch.context().reject(request.id, &refusal.text);
-            return true;
+            return Attempt::Done;
         }
     }
 }

@@ -17,7 +17,7 @@ use crate::connection::batch::Batch;
 use crate::connection::pubsub::deliver_pending;
 use crate::locks::{self, ExclusiveGuard, snapshot_refs};
 use crate::node::Node;
-use crate::pipeline::context::{Flow, Wait};
+use crate::pipeline::context::{Attempt, Flow, Wait};
 use crate::pipeline::prepare::{PreparedCommand, slots_of};
 use crate::pipeline::{Origin, Request, node_command};
 use crate::script;
@@ -58,17 +58,16 @@ impl<'a> ParkedCommand<'a> {
     }
 }
 
-/// Waits for the requirements of the command at `index`, then runs it. Returns `false` if it must
-/// be retried.
+/// Waits for the requirements of the command at `index`, then runs it.
 pub(crate) async fn wait(
     batch: &mut Batch<'_>,
     buffer: &[u8],
     index: usize,
     wait: Wait,
-) -> Result<bool, CloseReason> {
+) -> Result<Attempt, CloseReason> {
     if batch.context().reject_if_link_would_stall(&wait) {
         batch.unit.release_values();
-        return Ok(true);
+        return Ok(Attempt::Done);
     }
     match wait {
         Wait::Slot(slot) => {
@@ -76,19 +75,19 @@ pub(crate) async fn wait(
             match or_busy(batch, index, Some(&[slot]), worker.lock(slot)).await {
                 Some((barrier_guard, guard)) => {
                     resume(batch, buffer, index, barrier_guard, &mut Locked::from(guard))
-                        .map(|flow| flow.is_done())
+                        .map(|flow| flow.attempt())
                 }
-                None => Ok(true),
+                None => Ok(Attempt::Done),
             }
         }
-        Wait::Forward => batch.forward().await.map(|()| false),
+        Wait::Forward => batch.forward().await.map(|()| Attempt::Retry),
         Wait::FanOut => {
             batch.flush().await?;
             batch.refresh_admission()?;
             let command = ParkedCommand::take(batch, buffer, index);
-            let is_done = run_across_shards(batch, &command.request()).await;
+            let attempt = run_across_shards(batch, &command.request()).await;
             command.restore(batch);
-            batch.refresh_admission().map(|()| is_done)
+            batch.refresh_admission().map(|()| attempt)
         }
         Wait::Slots => run_multi_slot(batch, buffer, index).await,
         Wait::MoreSlots => run_with_dynamic_slots(batch, buffer, index).await,
@@ -115,24 +114,24 @@ pub(crate) async fn wait(
                 return Err(CloseReason::Closed);
             }
             batch.refresh_admission()?;
-            Ok(false)
+            Ok(Attempt::Retry)
         }
         Wait::Barrier => {
             batch.flush().await?;
             batch.worker.node.barrier.wait_for_release().await;
-            batch.refresh_admission().map(|()| false)
+            batch.refresh_admission().map(|()| Attempt::Retry)
         }
         Wait::Snapshot(reference) => {
             batch.flush().await?;
             snapshot_refs::wait(&batch.worker.node, reference, || false).await;
-            batch.refresh_admission().map(|()| false)
+            batch.refresh_admission().map(|()| Attempt::Retry)
         }
         Wait::Order => {
             batch.worker.node.replication.read_order.wait().await;
-            batch.refresh_admission().map(|()| false)
+            batch.refresh_admission().map(|()| Attempt::Retry)
         }
         Wait::Load => batch.wait_for_values(buffer, index).await,
-        Wait::FreeMemory => batch.wait_for_memory().await.map(|()| false),
+        Wait::FreeMemory => batch.wait_for_memory().await.map(|()| Attempt::Retry),
         Wait::Exec => {
             if batch.worker.node.pause.data_mode() != Paused::Nothing {
                 deliver_pending(batch.worker);
@@ -159,20 +158,20 @@ fn is_blocked_client_gone(batch: &Batch<'_>, index: usize) -> bool {
         && batch.conn.caller.client.has_hung_up()
 }
 
-/// Runs a proxy client's command over all shards. Returns whether it is done.
-async fn run_across_shards(batch: &mut Batch<'_>, request: &Request<'_>) -> bool {
+/// Runs a proxy client's command over all shards.
+async fn run_across_shards(batch: &mut Batch<'_>, request: &Request<'_>) -> Attempt {
     let mut context = batch.context();
     let ready = context
         .admit(Origin::Forwarded, request)
         .and_then(|admitted| context.check_locked(admitted, &mut Locked::new()));
     let ready = match ready {
         Ok(ready) => ready,
-        Err(stop) => return context.reject_or_wait(request.id, stop).is_done(),
+        Err(stop) => return context.reject_or_wait(request.id, stop).attempt(),
     };
     let handler = request.info.across_shards.expect("the proxy policy implies this handler");
     let outcome = working_memory::track(handler(&mut context.node_call(ready, None))).await;
     context.commit_node_call(ready, 0, outcome);
-    true
+    Attempt::Done
 }
 
 /// Locks the slots of a multi-key command and runs it.
@@ -180,16 +179,16 @@ async fn run_multi_slot(
     batch: &mut Batch<'_>,
     buffer: &[u8],
     index: usize,
-) -> Result<bool, CloseReason> {
+) -> Result<Attempt, CloseReason> {
     let worker = batch.worker;
     let prepared = batch.scratch.group[index];
     let slots: Vec<Slot> = slots_of(&prepared, &batch.scratch.slots).to_vec();
     let acquire = locks::lock(worker, &slots);
     match or_busy(batch, index, Some(&slots), acquire).await {
         Some((barrier_guard, mut locked)) => {
-            resume(batch, buffer, index, barrier_guard, &mut locked).map(|flow| flow.is_done())
+            resume(batch, buffer, index, barrier_guard, &mut locked).map(|flow| flow.attempt())
         }
-        None => Ok(true),
+        None => Ok(Attempt::Done),
     }
 }
 
@@ -219,10 +218,12 @@ async fn run_with_dynamic_slots(
     batch: &mut Batch<'_>,
     buffer: &[u8],
     index: usize,
-) -> Result<bool, CloseReason> {
+) -> Result<Attempt, CloseReason> {
     let worker = batch.worker;
     let multi_slot = ExclusiveGuard::acquire(worker);
-    let Some(multi_slot) = or_busy(batch, index, None, multi_slot).await else { return Ok(true) };
+    let Some(multi_slot) = or_busy(batch, index, None, multi_slot).await else {
+        return Ok(Attempt::Done);
+    };
     let prepared = batch.scratch.group[index];
     let mut slots: Vec<Slot> = slots_of(&prepared, &batch.scratch.slots).to_vec();
     loop {
@@ -232,11 +233,11 @@ async fn run_with_dynamic_slots(
         let acquire = locks::lock_under(&multi_slot, worker, &slots);
         let Some((barrier_guard, mut locked)) = or_busy(batch, index, Some(&slots), acquire).await
         else {
-            return Ok(true);
+            return Ok(Attempt::Done);
         };
         match resume(batch, buffer, index, barrier_guard, &mut locked)? {
             Flow::Wait(Wait::MoreSlots) => {}
-            flow => return Ok(flow.is_done()),
+            flow => return Ok(flow.attempt()),
         }
     }
 }

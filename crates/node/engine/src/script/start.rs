@@ -22,7 +22,7 @@ use crate::connection::batch::Batch;
 use crate::locks::{self, ExclusiveGuard};
 use crate::node::Node;
 use crate::pipeline::admission::LOADING;
-use crate::pipeline::context::{ExecutionContext, Flow, Wait};
+use crate::pipeline::context::{Attempt, ExecutionContext, Flow, Wait};
 use crate::pipeline::{Check, Completion, Origin, Ready, Request, Stop};
 use crate::worker::Worker;
 
@@ -534,13 +534,12 @@ pub(crate) async fn run_queued(
     }
 }
 
-/// Waits for a script's requirements and runs it to completion. Returns `false` if it must be
-/// retried.
+/// Waits for a script's requirements and runs it to completion.
 pub(crate) async fn run_parked(
     batch: &mut Batch<'_>,
     request: &Request<'_>,
     mut reason: ParkReason,
-) -> Result<bool, CloseReason> {
+) -> Result<Attempt, CloseReason> {
     let worker = batch.worker;
     let Request { id, info, argv, slots: key_slots, .. } = *request;
     loop {
@@ -556,7 +555,7 @@ pub(crate) async fn run_parked(
                     continue;
                 }
                 drop(locks);
-                return batch.refresh_admission().map(|()| true);
+                return batch.refresh_admission().map(|()| Attempt::Done);
             }
             ParkReason::Keys | ParkReason::MultiSlotLock => {
                 let exclusive = reason == ParkReason::MultiSlotLock;
@@ -568,19 +567,19 @@ pub(crate) async fn run_parked(
                         Ok(locks) => locks,
                         Err(text) => {
                             batch.context().reject(id, text);
-                            return Ok(true);
+                            return Ok(Attempt::Done);
                         }
                     };
                 batch.refresh_admission()?;
                 match batch.context().begin_script(request, &mut Some(locks)) {
-                    Flow::Next => return Ok(true),
+                    Flow::Next => return Ok(Attempt::Done),
                     Flow::Wait(Wait::Script(next)) => reason = next,
-                    _ => return Ok(false),
+                    _ => return Ok(Attempt::Retry),
                 }
                 continue;
             }
         }
-        return batch.refresh_admission().map(|()| false);
+        return batch.refresh_admission().map(|()| Attempt::Retry);
     }
 }
 

@@ -17,6 +17,7 @@ use crate::connection::batch::Batch;
 use crate::memory::backpressure::is_above_target;
 use crate::memory::eviction::RETRY_DELAY;
 use crate::node::Node;
+use crate::pipeline::context::Attempt;
 use crate::state::tier::{
     CHECK_INTERVAL, DISK_HUNG, LoadClass, LoadKind, Permit, Tier, TierStatus, total_loaded_bytes,
 };
@@ -102,12 +103,12 @@ impl Batch<'_> {
         self.refresh_admission()
     }
 
-    /// Serves `Wait::Load` for the command at `index`. Returns whether it has been rejected.
+    /// Serves `Wait::Load` for the command at `index`. It is done only if it was rejected.
     pub(crate) async fn wait_for_values(
         &mut self,
         buffer: &[u8],
         index: usize,
-    ) -> Result<bool, CloseReason> {
+    ) -> Result<Attempt, CloseReason> {
         let node = &self.worker.node;
         let tier = node.tier().expect("only a tier makes commands wait");
         let mut loads = self.unit.loads.take().expect("the command has asked for values");
@@ -145,9 +146,9 @@ impl Batch<'_> {
             && let CommandLookup::Command(id) = self.scratch.group[index].lookup()
         {
             self.context().reject_or_abort(id, DISK_HUNG);
-            return Ok(true);
+            return Ok(Attempt::Done);
         }
-        Ok(false)
+        Ok(Attempt::Retry)
     }
 }
 

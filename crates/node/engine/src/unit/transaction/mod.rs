@@ -18,7 +18,7 @@ use crate::connection::batch::Batch;
 use crate::locks::{self, snapshot_refs};
 use crate::node::Node;
 use crate::pipeline::admission::READ_ONLY;
-use crate::pipeline::context::{ExecutionContext, Flow, Wait};
+use crate::pipeline::context::{Attempt, ExecutionContext, Flow, Wait};
 use crate::pipeline::{Admitted, Check, Origin, Ready, Request, Stop};
 use crate::script;
 use crate::unit::pending_effects::PendingEffects;
@@ -111,7 +111,7 @@ struct Plan<'p> {
 
 /// The outcome of locking a transaction's slots and running it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Attempt {
+enum ExecAttempt {
     /// It has run, or was refused.
     Done,
     /// Nothing has run: the node's state has changed, or it now needs more locks.
@@ -124,18 +124,17 @@ enum Attempt {
     AdmitAgain,
 }
 
-/// Runs the queued commands and counts the `EXEC`. Returns `false`, with the transaction still open,
-/// if the `EXEC` must be admitted again.
-pub(crate) async fn exec(batch: &mut Batch<'_>) -> Result<bool, CloseReason> {
+/// Runs the queued commands and counts the `EXEC`. Before a retry, the transaction is open again.
+pub(crate) async fn exec(batch: &mut Batch<'_>) -> Result<Attempt, CloseReason> {
     let id = CommandId(batch.conn.caller.last_command);
     let started_at = Ticks::now();
     let start = batch.scratch.reply.len();
     let transaction = batch.conn.session.transaction.take().unwrap_or_default();
     let watched = std::mem::take(&mut batch.conn.session.watched);
-    if exec_queued(batch, id, &transaction, &watched).await? == Attempt::AdmitAgain {
+    if exec_queued(batch, id, &transaction, &watched).await? == ExecAttempt::AdmitAgain {
         batch.conn.session.transaction = Some(transaction);
         batch.conn.session.watched = watched;
-        return Ok(false);
+        return Ok(Attempt::Retry);
     }
     // A transaction that was refused early has not ended yet.
     if batch.conn.caller.client.has_flag(mark::MULTI) {
@@ -151,7 +150,7 @@ pub(crate) async fn exec(batch: &mut Batch<'_>) -> Result<bool, CloseReason> {
     *context.last_tick = started_at;
     context.record_stats(id, start, has_failed, exec_argv());
     context.suppress_reply(start);
-    Ok(true)
+    Ok(Attempt::Done)
 }
 
 fn exec_argv() -> Args<'static> {
@@ -163,10 +162,10 @@ async fn exec_queued(
     exec_id: CommandId,
     transaction: &Transaction,
     watched: &WatchedKeys,
-) -> Result<Attempt, CloseReason> {
+) -> Result<ExecAttempt, CloseReason> {
     if transaction.is_aborted {
         reply_error(batch, ABORTED);
-        return Ok(Attempt::Done);
+        return Ok(ExecAttempt::Done);
     }
     let worker = batch.worker;
     let node = &worker.node;
@@ -191,16 +190,16 @@ async fn exec_queued(
             Err(stop) => stop_transaction(batch, stop),
         };
         match attempt {
-            Attempt::Done | Attempt::AdmitAgain => return Ok(attempt),
-            Attempt::Retry => {}
-            Attempt::Unordered => node.replication.read_order.wait().await,
-            Attempt::Paused(writes) => {
+            ExecAttempt::Done | ExecAttempt::AdmitAgain => return Ok(attempt),
+            ExecAttempt::Retry => {}
+            ExecAttempt::Unordered => node.replication.read_order.wait().await,
+            ExecAttempt::Paused(writes) => {
                 // A handover waits for these replies, so they must not wait for the end of its pause.
                 // After an abandoned attempt, the transaction cannot be admitted again.
                 if batch.conn.output.pending_replies.is_some()
                     && batch.conn.caller.client.has_flag(mark::MULTI)
                 {
-                    return Ok(Attempt::AdmitAgain);
+                    return Ok(ExecAttempt::AdmitAgain);
                 }
                 batch.conn.caller.client.set_flag(mark::BLOCKED, true);
                 node.pause.wait(writes).await;
@@ -209,17 +208,17 @@ async fn exec_queued(
         }
         batch.refresh_admission()?;
     }
-    Ok(Attempt::Done)
+    Ok(ExecAttempt::Done)
 }
 
 /// Refuses a transaction that the pipeline has stopped, or returns why it must start again.
-fn stop_transaction(batch: &mut Batch<'_>, stop: Stop) -> Attempt {
+fn stop_transaction(batch: &mut Batch<'_>, stop: Stop) -> ExecAttempt {
     let (check, text) = match stop {
         Stop::Reject(check, text) => (check, text),
-        Stop::Wait(Wait::Pause { may_write }) => return Attempt::Paused(may_write),
-        Stop::Wait(Wait::Order) => return Attempt::Unordered,
-        Stop::Wait(_) => return Attempt::AdmitAgain,
-        Stop::Readmit => return Attempt::Retry,
+        Stop::Wait(Wait::Pause { may_write }) => return ExecAttempt::Paused(may_write),
+        Stop::Wait(Wait::Order) => return ExecAttempt::Unordered,
+        Stop::Wait(_) => return ExecAttempt::AdmitAgain,
+        Stop::Readmit => return ExecAttempt::Retry,
     };
     batch.conn.session.end_transaction();
     let mut context = batch.context();
@@ -231,11 +230,11 @@ fn stop_transaction(batch: &mut Batch<'_>, stop: Stop) -> Attempt {
         Check::RoutingLocked => reply_error(batch, &text),
         _ => reply_error(batch, &execabort_error(&text)),
     }
-    Attempt::Done
+    ExecAttempt::Done
 }
 
 /// Locks and runs the transaction.
-async fn try_exec(batch: &mut Batch<'_>, plan: Plan<'_>) -> Result<Attempt, CloseReason> {
+async fn try_exec(batch: &mut Batch<'_>, plan: Plan<'_>) -> Result<ExecAttempt, CloseReason> {
     let worker = batch.worker;
     let node = &worker.node;
     let needs = plan.needs;
@@ -264,12 +263,12 @@ async fn try_exec(batch: &mut Batch<'_>, plan: Plan<'_>) -> Result<Attempt, Clos
         Ok(locks) => locks,
         Err(text) => {
             reply_error(batch, &execabort_error(text));
-            return Ok(Attempt::Done);
+            return Ok(ExecAttempt::Done);
         }
     };
     batch.refresh_admission()?;
     if follows_cross_slot_rules(node, needs.flags) {
-        return Ok(Attempt::Retry);
+        return Ok(ExecAttempt::Retry);
     }
     Ok(run(batch, plan, &mut locked))
 }
@@ -279,7 +278,7 @@ async fn try_exec(batch: &mut Batch<'_>, plan: Plan<'_>) -> Result<Attempt, Clos
 async fn exec_cluster_only(
     batch: &mut Batch<'_>,
     transaction: &Transaction,
-) -> Result<Attempt, CloseReason> {
+) -> Result<ExecAttempt, CloseReason> {
     let node = &batch.worker.node;
     batch.refresh_admission()?;
     batch.scratch.reply.array(transaction.len());
@@ -299,7 +298,7 @@ async fn exec_cluster_only(
         context.complete_nested(completion);
     }
     batch.refresh_admission()?;
-    Ok(Attempt::Done)
+    Ok(ExecAttempt::Done)
 }
 
 fn reply_error(batch: &mut Batch<'_>, text: &str) {
@@ -381,7 +380,7 @@ fn lock_requirements(
 }
 
 /// Runs a transaction whose slots are all held.
-fn run(batch: &mut Batch<'_>, plan: Plan<'_>, locked: &mut Locked<'static>) -> Attempt {
+fn run(batch: &mut Batch<'_>, plan: Plan<'_>, locked: &mut Locked<'static>) -> ExecAttempt {
     let node = &batch.worker.node;
     let ready = match check(batch, plan, locked) {
         Ok(ready) => ready,
@@ -403,11 +402,11 @@ fn run(batch: &mut Batch<'_>, plan: Plan<'_>, locked: &mut Locked<'static>) -> A
         context.prepare_undo(&request, locked);
         context.run_queued(admitted, locked);
         if abort_after_failure(batch, request.info, start, locked) {
-            return Attempt::Done;
+            return ExecAttempt::Done;
         }
     }
     end(batch, locked);
-    Attempt::Done
+    ExecAttempt::Done
 }
 
 /// Whether a command of the transaction may be refused for lack of memory after others have run.
@@ -449,26 +448,26 @@ fn abort_after_failure(
 /// Checks a transaction under its locks. Unless it must start again, this ends the client's `MULTI`.
 ///
 /// # Errors
-/// If it does not run now. With [`Attempt::Done`], it has its reply.
+/// If it does not run now. With [`ExecAttempt::Done`], it has its reply.
 fn check<'p>(
     batch: &mut Batch<'_>,
     plan: Plan<'p>,
     locked: &mut Locked<'static>,
-) -> Result<Ready<'p>, Attempt> {
+) -> Result<Ready<'p>, ExecAttempt> {
     let mut context = batch.context();
     let verdict = context
         .admit(Origin::TransactionLocked(plan.transaction), plan.request)
         .and_then(|admitted| context.check_locked(admitted, locked));
     match verdict {
         // Looking at the watched keys may expire them, which needs a current admission.
-        Err(Stop::Reject(..)) if context.is_outdated() => return Err(Attempt::Retry),
+        Err(Stop::Reject(..)) if context.is_outdated() => return Err(ExecAttempt::Retry),
         Err(stop @ (Stop::Wait(_) | Stop::Readmit)) => return Err(stop_transaction(batch, stop)),
         _ => batch.conn.session.end_transaction(),
     }
     // This comes before a redirect: on another node, the transaction would run without its watches.
     if has_watched_changed(batch, plan.watched, locked) {
         batch.scratch.reply.null_array();
-        return Err(Attempt::Done);
+        return Err(ExecAttempt::Done);
     }
     verdict.map_err(|stop| stop_transaction(batch, stop))
 }

@@ -9,7 +9,7 @@ use slotward_runtime::barrier::BarrierGuard;
 use slotward_types::Slot;
 
 use super::{
-    Attempt, Plan, Transaction, abort_after_failure, begin, check, end, execabort_error,
+    ExecAttempt, Plan, Transaction, abort_after_failure, begin, check, end, execabort_error,
     reply_error,
 };
 use crate::commands::call::Exec;
@@ -28,7 +28,7 @@ type KilledScripts = BTreeMap<usize, Vec<u8>>;
 pub(super) async fn try_exec(
     batch: &mut Batch<'_>,
     plan: Plan<'_>,
-) -> Result<Attempt, CloseReason> {
+) -> Result<ExecAttempt, CloseReason> {
     let Plan { transaction, watched, needs, .. } = plan;
     let worker = batch.worker;
     let node = &batch.worker.node;
@@ -51,7 +51,7 @@ pub(super) async fn try_exec(
                 Ok(locks) => locks,
                 Err(text) => {
                     reply_error(batch, &execabort_error(text));
-                    return Ok(Attempt::Done);
+                    return Ok(ExecAttempt::Done);
                 }
             };
         batch.refresh_admission()?;
@@ -76,7 +76,7 @@ pub(super) async fn try_exec(
         }
         begin(batch, ready, transaction);
         if run(batch, transaction, locks, barrier_guard, &mut killed).await {
-            return Ok(Attempt::Done);
+            return Ok(ExecAttempt::Done);
         }
         exclusive = true;
     }
