@@ -15,7 +15,7 @@ use slotward_replication::{Payload, PayloadProgress};
 use slotward_runtime::threads::{Yielder, allow_preemption};
 use tokio::sync::{mpsc, oneshot};
 
-use crate::follower::LinkError;
+use crate::link_to_master::LinkError;
 
 /// Bytes per system call. Small, because the kernel might not preempt a system call.
 const IO_BYTES: usize = 64 << 10;

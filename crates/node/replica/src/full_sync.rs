@@ -22,8 +22,8 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
 use super::bulk::RdbReceiver;
-use super::follower::{Follower, LinkError};
-use super::load::{self, Chunks, DropRequest, LoadedDataSet, Outcome, RoomMaker};
+use super::link_to_master::{LinkError, LinkToMaster};
+use super::load::{self, Chunks, DropRequest, LoadedDataSet, OldDataDropper, Outcome};
 use super::load_plan::{LoadPlan, OldData};
 use super::wire::Wire;
 use super::{KEEPALIVE, divergence};
@@ -35,7 +35,7 @@ const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(200);
 const IDLE_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 const DROP_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-impl Follower {
+impl LinkToMaster {
     /// Replaces the data set with the master's.
     pub(super) async fn full_sync(
         &self,
@@ -67,18 +67,18 @@ impl Follower {
         let choosing = LoadPlan::choose(node, self.has_spool_failed.take());
         let plan = self.with_keepalive(wire, choosing).await?;
         let (drop_requests, requested) = oneshot::channel();
-        let room_maker = match plan.old_data {
+        let dropper = match plan.old_data {
             OldData::Keep => None,
-            OldData::DropAbove(ceiling) => Some(RoomMaker { ceiling, drop_requests }),
+            OldData::DropAbove(ceiling) => Some(OldDataDropper { ceiling, drop_requests }),
         };
         let payload = Payload::new(framing);
         let loading = async {
             if plan.uses_file {
-                return self.load_through_file(wire, payload, room_maker).await;
+                return self.load_through_file(wire, payload, dropper).await;
             }
             tracing::info!(%id, offset = offset.0, "MASTER <-> REPLICA sync: Loading DB in memory");
             let current = CurrentLoad::new(0);
-            let start = |chunks| load::start(node.clone(), chunks, current, room_maker);
+            let start = |chunks| load::start(node.clone(), chunks, current, dropper);
             self.receive(wire, payload, start).await
         };
         let loaded = tokio::select! {
@@ -95,7 +95,7 @@ impl Follower {
         &self,
         wire: &mut Wire,
         payload: Payload,
-        room_maker: Option<RoomMaker>,
+        dropper: Option<OldDataDropper>,
     ) -> Result<LoadedDataSet, LinkError> {
         tracing::info!("MASTER <-> REPLICA sync: receiving the RDB to disk");
         let start = |chunks| load::start_spooling(self.node.clone(), chunks);
@@ -105,7 +105,7 @@ impl Follower {
         std::mem::take(&mut spooled.parts).prepare(&self.worker)?;
         self.is_loading_file.set(true);
         tracing::info!("MASTER <-> REPLICA sync: Loading DB in memory");
-        let mut outcome = load::start_from_file(self.node.clone(), spooled, room_maker)?;
+        let mut outcome = load::start_from_file(self.node.clone(), spooled, dropper)?;
         // The file is a whole copy, so it is loaded even if the master has failed.
         let loaded = match self.with_keepalive(wire, &mut outcome).await {
             Ok(loaded) => loaded,

@@ -13,11 +13,11 @@ mod commands;
 pub mod copy;
 mod divergence;
 mod drain;
-mod follower;
 mod full_sync;
 pub mod handover;
 mod handover_state;
 mod info;
+mod link_to_master;
 mod load;
 mod load_plan;
 mod output;
@@ -224,7 +224,7 @@ async fn free_backlog(node: &Node) {
 
 /// Starts the background tasks: the link to the master, and replica pings.
 pub fn start(node: &Arc<Node>) {
-    node.spawn_on_applier(follower::run_link);
+    node.spawn_on_applier(link_to_master::run_link);
     node.spawn_on_applier(session::keep_alive);
     let settings = node.live.load().settings.clone();
     if let Some(master) = settings.replicaof.clone().filter(|_| !node.role.load().is_managed()) {

@@ -57,15 +57,15 @@ pub(super) struct DropRequest {
 }
 
 /// Gives a load the memory of the old data.
-pub(super) struct RoomMaker {
+pub(super) struct OldDataDropper {
     /// The memory use above which that is needed.
     pub(super) ceiling: u64,
     pub(super) drop_requests: oneshot::Sender<DropRequest>,
 }
 
-impl RoomMaker {
+impl OldDataDropper {
     /// Blocks until the old data are freed. Returns `None` if the link has ended instead.
-    fn make_room(self, current: Arc<CurrentLoad>) -> Option<()> {
+    fn drop_old_data(self, current: Arc<CurrentLoad>) -> Option<()> {
         let (old_data, dropped) = mpsc::sync_channel(1);
         self.drop_requests.send(DropRequest { current, old_data }).ok()?;
         drop(dropped.recv().ok()?);
@@ -80,17 +80,18 @@ pub(super) fn start(
     node: Arc<Node>,
     mut chunks: Chunks,
     current: Arc<CurrentLoad>,
-    mut room_maker: Option<RoomMaker>,
+    mut dropper: Option<OldDataDropper>,
 ) -> io::Result<Outcome<LoadedDataSet>> {
     let keyspace = node.keyspace.new_staging();
     let live = node.live.load_full();
     spawn(move |is_cancelled| {
         let mut overflow: Option<CapacityError> = None;
         let next = || {
-            let is_needed =
-                |it: &mut RoomMaker| memory::allocated() > it.ceiling || node.is_storage_full();
-            if let Some(room_maker) = room_maker.take_if(is_needed) {
-                room_maker.make_room(current.clone())?;
+            let is_needed = |it: &mut OldDataDropper| {
+                memory::allocated() > it.ceiling || node.is_storage_full()
+            };
+            if let Some(dropper) = dropper.take_if(is_needed) {
+                dropper.drop_old_data(current.clone())?;
             }
             node.replication.work_steps.fetch_add(1, Ordering::Relaxed);
             overflow = overflow.or(node.check_overflow().err());
@@ -141,7 +142,7 @@ pub(super) fn start_spooling(
 pub(super) fn start_from_file(
     node: Arc<Node>,
     spooled: SpooledRdb,
-    room_maker: Option<RoomMaker>,
+    dropper: Option<OldDataDropper>,
 ) -> io::Result<Outcome<LoadedDataSet>> {
     let mut file = spooled.file.reader()?;
     let current = CurrentLoad::new(file.len()?);
@@ -153,7 +154,7 @@ pub(super) fn start_from_file(
         chunk.truncate(read.ok().filter(|read| *read > 0)?);
         Some(chunk)
     };
-    start(node, Box::new(next), current, room_maker)
+    start(node, Box::new(next), current, dropper)
 }
 
 /// Runs `work` on a loader thread. Its argument tells whether the result is no longer wanted.

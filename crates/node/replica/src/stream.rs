@@ -29,7 +29,7 @@ use slotward_verify::Mark;
 use smallvec::SmallVec;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval};
 
-use crate::follower::{Follower, LinkError, TICK, TargetReceiver};
+use crate::link_to_master::{LinkError, LinkToMaster, TICK, TargetReceiver};
 use crate::wire::Wire;
 use crate::{INDEXING_OPTION, verify};
 
@@ -51,7 +51,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(25);
 
 /// A link whose stream is being applied.
 pub(super) struct Streaming<'f> {
-    pub(super) follower: &'f Follower,
+    pub(super) to_master: &'f LinkToMaster,
     pub(super) wire: Wire,
     pub(super) parser: StreamParser,
     pub(super) batches: BatchApplier,
@@ -94,17 +94,17 @@ impl Streaming<'_> {
         self.apply_received().await?;
         loop {
             self.release_buffers_after_backlog();
-            let link = self.follower.link();
-            let overflow = self.follower.node.check_overflow().err();
+            let link = self.to_master.link();
+            let overflow = self.to_master.node.check_overflow().err();
             if let Some(error) = overflow
                 && !std::mem::replace(&mut has_logged_overflow, true)
             {
                 tracing::error!("replication is paused: {error}");
             }
             // A replica cannot refuse writes, so its stream waits until it can store them.
-            let is_paused = overflow.is_some() || self.follower.node.is_storage_stalled();
+            let is_paused = overflow.is_some() || self.to_master.node.is_storage_stalled();
             let has_progress =
-                self.follower.node.replication.log.end() > self.last_ack.get().offset;
+                self.to_master.node.replication.log.end() > self.last_ack.get().offset;
             tokio::select! {
                 biased;
                 _ = targets.changed() => {
@@ -112,13 +112,13 @@ impl Streaming<'_> {
                     return Err(LinkError::Replaced);
                 }
                 () = link.notify.notified() => {
-                    if let Some(sent) = self.follower.take_lease_ack() {
+                    if let Some(sent) = self.to_master.take_lease_ack() {
                         self.acknowledge(Some(sent)).await?;
                     }
                 }
                 _ = self.progress_ticks.tick(), if has_progress => self.acknowledge(None).await?,
-                () = self.follower.node.persistence.aof.synced().notified(), if self.pending_fsync_ack.is_some() => {
-                    if self.follower.node.persistence.aof.durable_offset() >= self.pending_fsync_ack {
+                () = self.to_master.node.persistence.aof.synced().notified(), if self.pending_fsync_ack.is_some() => {
+                    if self.to_master.node.persistence.aof.durable_offset() >= self.pending_fsync_ack {
                         self.pending_fsync_ack = None;
                         self.acknowledge(None).await?;
                     }
@@ -202,10 +202,10 @@ impl Streaming<'_> {
                 // The stamp is not echoed here. The echo is a promise, which the state machine must
                 // record before it is sent (rule 2).
                 if let Some((sent, lease)) = stamp
-                    && let Some(members) = self.follower.target.members
+                    && let Some(members) = self.to_master.target.members
                 {
                     let master = members.master;
-                    self.follower.node.replication.emit_event(NodeEvent::LeasePing(LeasePing {
+                    self.to_master.node.replication.emit_event(NodeEvent::LeasePing(LeasePing {
                         from: slotward_topology::Member {
                             node: master.node,
                             incarnation: master.incarnation,
@@ -229,44 +229,44 @@ impl Streaming<'_> {
             Ok(requested) => ack_wanted |= requested,
             // The data matches the log, so the next link can resume.
             Err(LinkError::Apply(error)) if error.is_interrupted => {
-                self.follower.node.replication.wake();
+                self.to_master.node.replication.wake();
                 return Err(CapacityError::Hung.into());
             }
             Err(error) => {
                 if let LinkError::Apply(apply_error) = &error {
-                    self.follower.on_apply_error(apply_error).await;
+                    self.to_master.on_apply_error(apply_error).await;
                 }
                 return Err(error);
             }
         }
-        self.follower.node.replication.wake();
+        self.to_master.node.replication.wake();
         let as_of = match self.frames {
             None => Some(received_at),
-            Some(_) => self.freshness.on_applied(self.follower.node.replication.log.end()),
+            Some(_) => self.freshness.on_applied(self.to_master.node.replication.log.end()),
         };
         if let Some(as_of) = as_of {
-            self.follower.link().fresh_as_of.store(as_of.0, Ordering::Relaxed);
+            self.to_master.link().fresh_as_of.store(as_of.0, Ordering::Relaxed);
         }
         if ack_wanted {
             self.acknowledge(None).await?;
-            let node = &self.follower.node;
+            let node = &self.to_master.node;
             let end = node.replication.log.end();
             self.pending_fsync_ack =
                 node.persistence.aof.durable_offset().filter(|durable| *durable < end).map(|_| end);
         }
-        self.follower.node.wait_for_counter().await;
-        wait_for_disk(&self.follower.node).await;
+        self.to_master.node.wait_for_counter().await;
+        wait_for_disk(&self.to_master.node).await;
         Ok(())
     }
 
     /// Applies all complete units, and shows the master meanwhile that this node is at work. Returns
     /// whether the master requested an acknowledgement.
     async fn apply_and_report(&mut self) -> Result<bool, LinkError> {
-        let replication = &self.follower.node.replication;
-        let acks = Acks { follower: self.follower, wire: &self.wire, last: &self.last_ack };
+        let replication = &self.to_master.node.replication;
+        let acks = Acks { to_master: self.to_master, wire: &self.wire, last: &self.last_ack };
         let progress = || (replication.log.end(), replication.work_steps.load(Ordering::Relaxed));
         let mut reported = progress();
-        let mut applying = pin!(apply_units(self.follower, &mut self.parser, &mut self.batches));
+        let mut applying = pin!(apply_units(self.to_master, &mut self.parser, &mut self.batches));
         loop {
             tokio::select! {
                 biased;
@@ -284,11 +284,11 @@ impl Streaming<'_> {
 
     /// Acknowledges our offset, echoing the master's stamp if given.
     pub(super) async fn acknowledge(&self, sent: Option<u64>) -> Result<(), LinkError> {
-        Acks { follower: self.follower, wire: &self.wire, last: &self.last_ack }.send(sent).await
+        Acks { to_master: self.to_master, wire: &self.wire, last: &self.last_ack }.send(sent).await
     }
 }
 
-impl Follower {
+impl LinkToMaster {
     /// The stamp that the state machine has promised to this master, and that is not echoed yet.
     fn take_lease_ack(&self) -> Option<u64> {
         let (epoch, sent) = self.link().lease_ack.lock().take()?;
@@ -299,7 +299,7 @@ impl Follower {
 
 /// The sending half of a link.
 struct Acks<'s> {
-    follower: &'s Follower,
+    to_master: &'s LinkToMaster,
     wire: &'s Wire,
     last: &'s Cell<LastAck>,
 }
@@ -310,13 +310,13 @@ impl Acks<'_> {
     /// New stamps wait behind that backlog, so the last one is repeated. That promises nothing new, but
     /// keeps this node in the in-sync set.
     async fn report_progress(&self) {
-        let stamp = self.follower.take_lease_ack().or(self.last.get().stamp);
+        let stamp = self.to_master.take_lease_ack().or(self.last.get().stamp);
         // What was received is applied even if the link has failed. The next read reports that.
         let _sent = self.send(stamp).await;
     }
 
     async fn send(&self, sent: Option<u64>) -> Result<(), LinkError> {
-        let node = &self.follower.node;
+        let node = &self.to_master.node;
         let end = node.replication.log.end();
         self.last.set(LastAck { offset: end, stamp: sent.or(self.last.get().stamp) });
         let offset = end.to_string();
@@ -340,11 +340,11 @@ impl Acks<'_> {
 
 /// Applies all complete units. Returns whether the master requested an acknowledgement.
 async fn apply_units(
-    follower: &Follower,
+    to_master: &LinkToMaster,
     parser: &mut StreamParser,
     batches: &mut BatchApplier,
 ) -> Result<bool, LinkError> {
-    let node = &follower.node;
+    let node = &to_master.node;
     let mut append = |batch: &UnitBatch, _: &[Failure]| {
         if batch.has_attachments {
             node.apply_master_attachments(batch.bytes());
@@ -368,7 +368,7 @@ async fn apply_units(
                 !unit.is_empty() || (!unit.is_control && Record::from_unit(unit.bytes()).is_none());
             if !(is_data && batches.try_queue(&unit)) {
                 batches.finish(&mut append).await.map_err(|failure| failure.error)?;
-                apply_alone(&follower.worker, &unit).await?;
+                apply_alone(&to_master.worker, &unit).await?;
             } else if batches.is_full() {
                 batches.submit(&mut append).await.map_err(|failure| failure.error)?;
             } else {

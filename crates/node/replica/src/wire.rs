@@ -13,7 +13,7 @@ use slotward_runtime::clock;
 use slotward_runtime::stream::{Peer, Stream};
 use tokio::time::{Instant, timeout};
 
-use super::follower::{LinkError, TICK};
+use super::link_to_master::{LinkError, TICK};
 use super::stream::READ_BYTES;
 
 /// Longest line of a handshake.

@@ -100,7 +100,7 @@ pub(crate) async fn run_link(worker: Rc<Worker>) {
                 }
             }
             Some(target) => {
-                let follower = Follower {
+                let to_master = LinkToMaster {
                     worker: worker.clone(),
                     node: node.clone(),
                     target,
@@ -109,14 +109,14 @@ pub(crate) async fn run_link(worker: Rc<Worker>) {
                     is_loading_file: Cell::new(false),
                     has_spool_failed: Cell::new(false),
                 };
-                follower.follow(&mut targets).await;
+                to_master.follow(&mut targets).await;
             }
         }
     }
 }
 
 /// Replicates from one target.
-pub(super) struct Follower {
+pub(super) struct LinkToMaster {
     pub(super) worker: Rc<Worker>,
     pub(super) node: Arc<Node>,
     pub(super) target: Arc<ReplicationTarget>,
@@ -133,7 +133,7 @@ pub(super) struct Follower {
 /// Receives changes of the replication target.
 pub(super) type TargetReceiver = watch::Receiver<VersionedTarget>;
 
-impl Follower {
+impl LinkToMaster {
     pub(super) fn link(&self) -> &MasterLink {
         &self.node.replication.link
     }
@@ -245,7 +245,7 @@ impl Follower {
         let mut batches = BatchApplier::new(&self.worker);
         batches.on_hang = OnHang::Interrupt;
         let streaming = Streaming {
-            follower: self,
+            to_master: self,
             wire,
             parser,
             batches,
