@@ -35,8 +35,6 @@ mod report;
 mod resp;
 mod shard_metrics;
 mod status;
-#[cfg(test)]
-mod testing;
 mod watched;
 
 pub use config::{

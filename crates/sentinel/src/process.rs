@@ -628,9 +628,9 @@ mod tests {
     use slotward_failover::{Entry, Registration};
     use slotward_topology::{ClientEndpoints, Member as Run, NodeKind};
     use slotward_types::Incarnation;
+    use tempfile::TempDir;
 
     use super::*;
-    use crate::testing::TempDir;
 
     fn config(dir: &Path, peers: &[SentinelAddress], index: usize) -> SentinelConfig {
         SentinelConfig {
@@ -681,7 +681,7 @@ mod tests {
 
     #[test]
     fn a_member_that_lacks_purged_entries_gets_a_snapshot() {
-        let (dir, peers) = (TempDir::new(), addresses());
+        let (dir, peers) = (TempDir::new().unwrap(), addresses());
         let start =
             |index| Sentinel::start_with(config(dir.path(), &peers, index), 20).expect("starts");
         let mut sentinels: Vec<Sentinel> = (0..3).map(start).collect();

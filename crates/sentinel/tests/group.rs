@@ -8,7 +8,6 @@ use std::io::{Read, Write};
 use std::net::{IpAddr, TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use serde_json::Value as Json;
@@ -43,19 +42,17 @@ fn wait_for<T>(what: &str, mut poll: impl FnMut() -> Option<T>) -> T {
 }
 
 struct Group {
-    dir: PathBuf,
     peers: Vec<SentinelAddress>,
     running: BTreeMap<usize, Sentinel>,
     runtime: Runtime,
+    /// Last, so that it is removed after the sentinels have stopped.
+    dir: tempfile::TempDir,
 }
 
 impl Group {
     fn new() -> Group {
         let _ = tracing_subscriber::fmt().with_test_writer().try_init();
-        static NEXT: AtomicU64 = AtomicU64::new(0);
-        let number = NEXT.fetch_add(1, Ordering::Relaxed);
-        let dir =
-            std::env::temp_dir().join(format!("slotward-group-{}-{number}", std::process::id()));
+        let dir = tempfile::tempdir().unwrap();
         let ports: Vec<TcpListener> =
             (0..6).map(|_| TcpListener::bind("127.0.0.1:0").unwrap()).collect();
         let port = |index: usize| ports[index].local_addr().unwrap().port();
@@ -71,7 +68,7 @@ impl Group {
     }
 
     fn dir(&self, index: usize) -> PathBuf {
-        self.dir.join(index.to_string())
+        self.dir.path().join(index.to_string())
     }
 
     fn config(&self, index: usize) -> SentinelConfig {
@@ -143,13 +140,6 @@ impl Group {
 
     fn wait_for_nodes(&self, index: usize, count: usize) {
         wait_for("the topology", || (self.topology(index).nodes.len() == count).then_some(()));
-    }
-}
-
-impl Drop for Group {
-    fn drop(&mut self) {
-        self.running.clear();
-        let _ = std::fs::remove_dir_all(&self.dir);
     }
 }
 

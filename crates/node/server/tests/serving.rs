@@ -3,7 +3,6 @@
 use std::io::{Read, Write};
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicU32, Ordering};
 use std::thread::JoinHandle;
 
 use slotward_config::{CommandLine, Config, Sources, load, parse_command_line};
@@ -13,20 +12,17 @@ use slotward_resp::{Value, decode_value, encode_command};
 struct Server {
     path: PathBuf,
     thread: Option<JoinHandle<()>>,
+    _directory: tempfile::TempDir,
 }
 
 impl Server {
     fn start(options: &[&str]) -> Server {
-        static NUMBER: AtomicU32 = AtomicU32::new(0);
-        let number = NUMBER.fetch_add(1, Ordering::Relaxed);
         // Use a fresh directory: a node loads any data it finds.
-        let name = format!("slotward-{}-{number}", std::process::id());
-        let directory = std::env::temp_dir().join(name);
-        std::fs::create_dir_all(&directory).expect("a temporary directory");
-        let path = directory.join("socket");
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let path = directory.path().join("socket");
         let mut arguments: Vec<String> = ["--port", "0", "--io-threads", "2", "--dir"]
             .into_iter()
-            .chain([directory.to_str().expect("a path in UTF-8"), "--unixsocket"])
+            .chain([directory.path().to_str().expect("a path in UTF-8"), "--unixsocket"])
             .chain([path.to_str().expect("a path in UTF-8")])
             .chain(options.iter().copied())
             .map(str::to_owned)
@@ -47,7 +43,7 @@ impl Server {
             slotward_server::run(config, "", slotward_server::Host::default(), || ())
                 .expect("the node runs and shuts down cleanly");
         });
-        let server = Server { path, thread: Some(thread) };
+        let server = Server { path, thread: Some(thread), _directory: directory };
         drop(server.connect());
         server
     }
@@ -72,7 +68,6 @@ impl Drop for Server {
         client.send(&["SHUTDOWN", "NOSAVE"]);
         let ended = self.thread.take().expect("it is joined once").join();
         assert!(ended.is_ok() || std::thread::panicking(), "the node did not shut down cleanly");
-        std::fs::remove_dir_all(self.path.parent().expect("it is in a directory")).ok();
     }
 }
 

@@ -236,17 +236,16 @@ mod tests {
 
     use super::*;
 
-    struct Directory(PathBuf);
+    struct Directory(tempfile::TempDir);
 
     impl Directory {
-        fn new(name: &str) -> Directory {
-            let path = std::env::temp_dir().join(format!("slotward-{name}-{}", std::process::id()));
-            fs::create_dir_all(&path).unwrap();
-            Directory(path)
+        fn new() -> Directory {
+            let dir = tempfile::tempdir().unwrap();
+            Directory(dir)
         }
 
         fn names(&self) -> Vec<String> {
-            let names = fs::read_dir(&self.0).unwrap();
+            let names = fs::read_dir(self.0.path()).unwrap();
             let mut names: Vec<String> =
                 names.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
             names.sort();
@@ -254,19 +253,13 @@ mod tests {
         }
     }
 
-    impl Drop for Directory {
-        fn drop(&mut self) {
-            fs::remove_dir_all(&self.0).unwrap();
-        }
-    }
-
     #[test]
     fn preserves_permissions_and_symlinks() {
-        let directory = Directory::new("replace");
-        let (file, link) = (directory.0.join("kept"), directory.0.join("link"));
-        fs::create_dir(directory.0.join("below")).unwrap();
+        let directory = Directory::new();
+        let (file, link) = (directory.0.path().join("kept"), directory.0.path().join("link"));
+        fs::create_dir(directory.0.path().join("below")).unwrap();
         symlink("below/../link2", &link).unwrap();
-        symlink("kept", directory.0.join("link2")).unwrap();
+        symlink("kept", directory.0.path().join("link2")).unwrap();
         replace(&link, b"first").unwrap();
         assert_eq!(fs::read(&file).unwrap(), b"first", "a link may be there before its file");
         for mode in [0o600, 0o640, 0o666, 0o444] {
@@ -276,16 +269,20 @@ mod tests {
         }
         assert_eq!(fs::read(&link).unwrap(), b"next");
         assert_eq!(directory.names(), ["below", "kept", "link", "link2"]);
-        symlink("round", directory.0.join("round")).unwrap();
+        symlink("round", directory.0.path().join("round")).unwrap();
         assert!(
-            replace(&directory.0.join("round"), b"").unwrap_err().to_string().contains("links")
+            replace(&directory.0.path().join("round"), b"")
+                .unwrap_err()
+                .to_string()
+                .contains("links")
         );
     }
 
     #[test]
     fn only_stale_temp_files_are_removed() {
-        let directory = Directory::new("remains");
-        let (file, temporary) = (directory.0.join("kept"), directory.0.join(".kept.tmp"));
+        let directory = Directory::new();
+        let (file, temporary) =
+            (directory.0.path().join("kept"), directory.0.path().join(".kept.tmp"));
         fs::write(&temporary, b"half of it, and longer than what comes").unwrap();
         replace(&file, b"whole").unwrap();
         assert_eq!(
@@ -302,8 +299,8 @@ mod tests {
 
     #[test]
     fn concurrent_replacements_leave_one_version() {
-        let directory = Directory::new("together");
-        let file = directory.0.join("kept");
+        let directory = Directory::new();
+        let file = directory.0.path().join("kept");
         std::thread::scope(|scope| {
             for byte in b'a'..b'i' {
                 let file = &file;
@@ -319,8 +316,8 @@ mod tests {
 
     #[test]
     fn overwrite_sets_the_new_length() {
-        let directory = Directory::new("over");
-        let file = directory.0.join("kept");
+        let directory = Directory::new();
+        let file = directory.0.path().join("kept");
         fs::write(&file, b"a long one").unwrap();
         for bytes in [&b"short"[..], b"", b"longer than it was"] {
             overwrite(&file, &mut &bytes[..], bytes.len() as u64).unwrap();

@@ -9,20 +9,19 @@ use slotward_tls::{Session, Tls};
 use tokio::io::ReadBuf;
 
 /// A directory with a self-signed certificate.
-struct CertDir(std::path::PathBuf);
+struct CertDir(tempfile::TempDir);
 
 impl CertDir {
-    fn new(name: &str) -> CertDir {
-        let path = std::env::temp_dir().join(format!("slotward-tls-{name}-{}", std::process::id()));
-        std::fs::create_dir_all(&path).unwrap();
+    fn new() -> CertDir {
+        let dir = tempfile::tempdir().unwrap();
         let made = rcgen::generate_simple_self_signed(["node".to_owned()]).unwrap();
-        std::fs::write(path.join("node.crt"), made.cert.pem()).unwrap();
-        std::fs::write(path.join("node.key"), made.signing_key.serialize_pem()).unwrap();
-        CertDir(path)
+        std::fs::write(dir.path().join("node.crt"), made.cert.pem()).unwrap();
+        std::fs::write(dir.path().join("node.key"), made.signing_key.serialize_pem()).unwrap();
+        CertDir(dir)
     }
 
     fn settings(&self, overrides: &[(&str, &str)]) -> Settings {
-        let file = |name: &str| self.0.join(name).display().to_string();
+        let file = |name: &str| self.0.path().join(name).display().to_string();
         let (certificate, key) = (file("node.crt"), file("node.key"));
         let mut config = Config::new();
         let files = [
@@ -34,13 +33,6 @@ impl CertDir {
         config.set(&files, true).unwrap();
         config.set(overrides, true).unwrap();
         Settings::clone(config.settings())
-    }
-}
-
-impl Drop for CertDir {
-    fn drop(&mut self) {
-        // Best effort: leftovers are in the system's temporary directory.
-        let _ = std::fs::remove_dir_all(&self.0);
     }
 }
 
@@ -128,7 +120,7 @@ fn bytes(random: &mut Random, len: usize) -> Vec<u8> {
 
 #[test]
 fn data_arrives_in_order_with_any_chunking() {
-    let directory = CertDir::new("order");
+    let directory = CertDir::new();
     for (seed, versions) in (0..24).zip(["TLSv1.2", "TLSv1.3"].into_iter().cycle()) {
         let rules = Tls::new(&directory.settings(&[("tls-protocols", versions)])).unwrap();
         let rules = rules.configs().unwrap();
@@ -162,11 +154,11 @@ fn data_arrives_in_order_with_any_chunking() {
 
 #[test]
 fn a_failed_reload_keeps_the_configuration() {
-    let directory = CertDir::new("wrong");
+    let directory = CertDir::new();
     let tls = Tls::new(&directory.settings(&[])).unwrap();
     let before = tls.configs().unwrap();
-    let other = CertDir::new("other");
-    let key = other.0.join("node.key").display().to_string();
+    let other = CertDir::new();
+    let key = other.0.path().join("node.key").display().to_string();
     for (why, change, words) in [
         ("no file", ("tls-cert-file", "/nowhere"), "cannot read"),
         ("another's key", ("tls-key-file", key.as_str()), "does not match the certificate"),

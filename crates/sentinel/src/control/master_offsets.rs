@@ -37,14 +37,15 @@ fn decode(bytes: &[u8]) -> io::Result<MasterOffsets> {
 
 #[cfg(test)]
 mod tests {
+    use tempfile::TempDir;
+
     use super::*;
-    use crate::testing::TempDir;
     use slotward_topology::ShardId;
     use slotward_types::{Epoch, ReplOffset};
 
     #[test]
     fn offsets_round_trip_and_corruption_reads_as_empty() {
-        let folder = TempDir::new();
+        let folder = TempDir::new().unwrap();
         let dir = folder.path();
         assert!(read(dir).is_empty());
         let offsets = MasterOffsets::from([(ShardId(1), (Epoch(7), ReplOffset(1 << 40)))]);

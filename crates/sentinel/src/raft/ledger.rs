@@ -35,15 +35,15 @@ pub(super) fn write(dir: &Path, ledger: &Ledger) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeMap;
+    use tempfile::TempDir;
 
     use super::*;
     use crate::raft::formation::{Formation, GroupId, PaxosRequest, Plan};
     use crate::raft::{Member, raft_id};
-    use crate::testing::TempDir;
 
     #[test]
     fn ledger_round_trips_and_corruption_is_detected() {
-        let dir = TempDir::new();
+        let dir = TempDir::new().unwrap();
         assert_eq!(read(dir.path()).unwrap(), Ledger::default(), "no file yet");
         let me = Member { id: "01".repeat(20), resp: "a:1".into(), grpc: "a:2".into() };
         let members = BTreeMap::from([(raft_id(&me), me.clone())]);

@@ -11,18 +11,18 @@ use openraft::{EntryPayload, RaftLogReader, RaftSnapshotBuilder, StorageError};
 use slotward_failover::Entry;
 use slotward_topology::{SharedStateKind, Timing};
 use slotward_types::Millis;
+use tempfile::TempDir;
 
 use super::log::LogStore;
 use super::machine::StateMachine;
 use super::wal::{Kind, Record, Wal, WalError};
 use super::{Proposal, TypeConfig};
-use crate::testing::TempDir;
 
 struct Builder;
 
 impl StoreBuilder<TypeConfig, LogStore, StateMachine, TempDir> for Builder {
     async fn build(&self) -> Result<(TempDir, LogStore, StateMachine), StorageError<TypeConfig>> {
-        let dir = TempDir::new();
+        let dir = TempDir::new().unwrap();
         let log = LogStore::open(dir.path()).expect("an empty directory opens");
         let machine =
             StateMachine::open(dir.path(), Arc::new(|_| {})).expect("an empty directory opens");
@@ -49,7 +49,7 @@ fn a_log_gap_fails_startup() {
         ("one in the middle", &[0, 1, 3], Some(2)),
         ("none", &[0, 1, 2], None),
     ] {
-        let dir = TempDir::new();
+        let dir = TempDir::new().unwrap();
         let (mut wal, _) = Wal::open(dir.path()).unwrap();
         written.iter().for_each(|index| append(&mut wal, *index));
         wal.sync().unwrap();
@@ -68,7 +68,7 @@ fn a_log_gap_fails_startup() {
 
 #[tokio::test]
 async fn batch_size_is_limited() {
-    let dir = TempDir::new();
+    let dir = TempDir::new().unwrap();
     let (mut wal, _) = Wal::open(dir.path()).unwrap();
     // Sizes typical of ACL changes: one entry more than fits in a batch, then one that exceeds a
     // batch alone.
@@ -103,7 +103,7 @@ async fn apply(machine: &mut StateMachine, index: u64, down_after: u64) -> LogId
 
 #[tokio::test]
 async fn a_slow_snapshot_does_not_replace_a_newer_one() {
-    let (dir, elsewhere) = (TempDir::new(), TempDir::new());
+    let (dir, elsewhere) = (TempDir::new().unwrap(), TempDir::new().unwrap());
     let open = |dir: &TempDir| StateMachine::open(dir.path(), Arc::new(|_| {})).unwrap();
     let mut leader = open(&elsewhere);
     let newest = apply(&mut leader, 9, 9000).await;
@@ -123,7 +123,7 @@ async fn a_slow_snapshot_does_not_replace_a_newer_one() {
 
 #[tokio::test]
 async fn a_snapshot_survives_a_restart_and_corruption_is_detected() {
-    let dir = TempDir::new();
+    let dir = TempDir::new().unwrap();
     let open = || StateMachine::open(dir.path(), Arc::new(|_| {}));
     let mut machine = open().unwrap();
     let id = apply(&mut machine, 3, 9000).await;

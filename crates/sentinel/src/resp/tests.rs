@@ -15,6 +15,7 @@ use slotward_topology::{
     PromotionRecord, Shard, ShardId, SlotRanges, Topology, Viewpoint,
 };
 use slotward_types::{Epoch, Incarnation, Millis, NodeId, ReplId, ReplOffset};
+use tempfile::TempDir;
 
 use super::commands::{Call, FollowUp, execute};
 use super::server::Server;
@@ -24,7 +25,6 @@ use crate::control::{Control, SentinelView};
 use crate::events::{Endpoint, Event, for_client};
 use crate::raft::{Member, Status};
 use crate::report::Failure;
-use crate::testing::TempDir;
 use crate::watched::{MonitoredGroups, StartOptions};
 
 fn id(byte: u8) -> NodeId {
@@ -156,7 +156,7 @@ fn view() -> SentinelView {
 }
 
 fn server(requirepass: Option<&str>) -> Server {
-    let dir = TempDir::new();
+    let dir = TempDir::new().unwrap();
     let mut settings = slotward_config::Config::for_sentinel();
     if let Some(password) = requirepass {
         settings.set(&[("requirepass", password)], false).unwrap();

@@ -133,20 +133,18 @@ fn has_other_data(dir: &Path, settings: &Settings) -> std::io::Result<bool> {
 
 #[cfg(test)]
 mod tests {
-    use std::path::PathBuf;
 
     use slotward_config::Config;
 
     use super::*;
 
-    struct Directory(PathBuf);
+    struct Directory(tempfile::TempDir);
 
     impl Directory {
-        fn new(name: &str, files: &[&str]) -> Self {
-            let path = std::env::temp_dir().join(format!("slotward-{name}-{}", std::process::id()));
-            fs::create_dir_all(&path).unwrap();
-            files.iter().for_each(|file| fs::write(path.join(file), GROUP_FILE).unwrap());
-            Directory(path)
+        fn new(files: &[&str]) -> Self {
+            let dir = tempfile::tempdir().unwrap();
+            files.iter().for_each(|file| fs::write(dir.path().join(file), GROUP_FILE).unwrap());
+            Directory(dir)
         }
 
         fn start(&self, port: u16) -> Vec<String> {
@@ -157,18 +155,12 @@ mod tests {
             let mut config = Config::new();
             config.force_set("cluster-enabled", cluster).unwrap();
             config.force_set("port", &port.to_string()).unwrap();
-            rename_for_port(&self.0, config.settings()).unwrap();
-            let names = fs::read_dir(&self.0).unwrap();
+            rename_for_port(self.0.path(), config.settings()).unwrap();
+            let names = fs::read_dir(self.0.path()).unwrap();
             let mut names: Vec<String> =
                 names.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
             names.sort();
             names
-        }
-    }
-
-    impl Drop for Directory {
-        fn drop(&mut self) {
-            fs::remove_dir_all(&self.0).unwrap();
         }
     }
 
@@ -185,7 +177,7 @@ mod tests {
 
     #[test]
     fn port_change_keeps_all_files() {
-        let directory = Directory::new("moved", &ALL_FILES);
+        let directory = Directory::new(&ALL_FILES);
         let moved = [
             "dump.rdb",
             "slotward-node-7005.state",
@@ -201,8 +193,7 @@ mod tests {
 
     #[test]
     fn interrupted_rename_is_completed() {
-        let directory =
-            Directory::new("cut", &["slotward-node-7005.state", "slotward-sentinels-7000"]);
+        let directory = Directory::new(&["slotward-node-7005.state", "slotward-sentinels-7000"]);
         assert_eq!(directory.start(7005), ["slotward-node-7005.state", "slotward-sentinels-7005"]);
     }
 
@@ -212,13 +203,13 @@ mod tests {
             ("two nodes could be meant", "slotward-node-7001.state", 7005),
             ("it has a state of its own", "slotward-node-7005.state", 7005),
         ] {
-            let directory = Directory::new("several", &ALL_FILES);
-            fs::write(directory.0.join(more), "").unwrap();
+            let directory = Directory::new(&ALL_FILES);
+            fs::write(directory.0.path().join(more), "").unwrap();
             let names = directory.start(port);
             assert!(names.iter().any(|name| name == "slotward-sentinels-7000"), "{why}: {names:?}");
         }
-        let directory = Directory::new("running", &ALL_FILES);
-        let lock = File::create(directory.0.join(ALL_FILES[1])).unwrap();
+        let directory = Directory::new(&ALL_FILES);
+        let lock = File::create(directory.0.path().join(ALL_FILES[1])).unwrap();
         lock.try_lock().unwrap();
         assert_eq!(directory.start(7005), ALL_FILES, "the node runs");
         drop(lock);
@@ -227,7 +218,8 @@ mod tests {
             ALL_FILES,
             "a non-cluster server inspects the data"
         );
-        fs::rename(directory.0.join("dump.rdb"), directory.0.join("dump-7000.rdb")).unwrap();
+        fs::rename(directory.0.path().join("dump.rdb"), directory.0.path().join("dump-7000.rdb"))
+            .unwrap();
         let names = directory.start(7005);
         assert!(
             names.contains(&"slotward-node-7000.state".to_owned()),

@@ -95,24 +95,23 @@ mod tests {
 
     #[test]
     fn released_node_has_no_sentinels_and_keeps_its_master() {
-        let dir = std::env::temp_dir().join(format!("slotward-released-{}", std::process::id()));
-        std::fs::create_dir_all(&dir).unwrap();
-        assert_eq!(ReleaseMarker::read(&dir, 7), None);
+        let temporary = tempfile::tempdir().unwrap();
+        let dir = temporary.path();
+        assert_eq!(ReleaseMarker::read(dir, 7), None);
         let replicaof = Some("redis-1 6379".to_owned());
         for marker in [
             ReleaseMarker::default(),
             ReleaseMarker { replicaof, sentinels: vec!["s:1".to_owned()] },
         ] {
-            marker.write(&dir, 7).unwrap();
-            assert_eq!(ReleaseMarker::read(&dir, 7), Some(marker));
-            assert_eq!(SentinelGroup::read(&dir, 7).unwrap(), None);
+            marker.write(dir, 7).unwrap();
+            assert_eq!(ReleaseMarker::read(dir, 7), Some(marker));
+            assert_eq!(SentinelGroup::read(dir, 7).unwrap(), None);
         }
         std::fs::write(
-            slotward_engine::state::release_marker::path(&dir, 7),
+            slotward_engine::state::release_marker::path(dir, 7),
             "group 0a\nname m\nhost\nsentinel s:1\n",
         )
         .unwrap();
-        assert_eq!(ReleaseMarker::read(&dir, 7), None, "it has sentinels");
-        std::fs::remove_dir_all(&dir).unwrap();
+        assert_eq!(ReleaseMarker::read(dir, 7), None, "it has sentinels");
     }
 }

@@ -210,19 +210,18 @@ mod tests {
 
     #[test]
     fn sentinel_group_is_persisted() {
-        let dir = std::env::temp_dir().join(format!("slotward-group-{}", std::process::id()));
-        std::fs::create_dir_all(&dir).unwrap();
-        assert_eq!(SentinelGroup::read(&dir, 7).unwrap(), None);
+        let temporary = tempfile::tempdir().unwrap();
+        let dir = temporary.path();
+        assert_eq!(SentinelGroup::read(dir, 7).unwrap(), None);
         for host in ["redis-master", ""] {
             let text = format!("0a|mymaster|{host}|s1:26379|[::1]:5@9");
             let sentinel_group = SentinelGroup::from_args(&words(&text)).unwrap();
-            sentinel_group.write(&dir, 7).unwrap();
-            assert_eq!(SentinelGroup::read(&dir, 7).unwrap(), Some(sentinel_group));
+            sentinel_group.write(dir, 7).unwrap();
+            assert_eq!(SentinelGroup::read(dir, 7).unwrap(), Some(sentinel_group));
         }
-        std::fs::write(path(&dir, 7), "group x\n").unwrap();
-        let error = SentinelGroup::read(&dir, 7).unwrap_err().to_string();
+        std::fs::write(path(dir, 7), "group x\n").unwrap();
+        let error = SentinelGroup::read(dir, 7).unwrap_err().to_string();
         assert!(error.contains("is damaged"), "{error}");
-        std::fs::remove_dir_all(&dir).unwrap();
     }
 
     #[test]

@@ -159,59 +159,43 @@ fn parse(text: &str) -> anyhow::Result<(NodeId, Incarnation, NodeState)> {
 mod tests {
     use super::*;
 
-    struct Directory(PathBuf);
-
-    impl Directory {
-        fn new(name: &str) -> Self {
-            let path = std::env::temp_dir().join(format!("slotward-{name}-{}", std::process::id()));
-            fs::create_dir_all(&path).unwrap();
-            Directory(path)
-        }
-    }
-
-    impl Drop for Directory {
-        fn drop(&mut self) {
-            fs::remove_dir_all(&self.0).unwrap();
-        }
-    }
-
     fn id(byte: u8) -> NodeId {
         NodeId::from_bytes([byte; 20])
     }
 
     #[test]
     fn id_persists_and_incarnation_increases() {
-        let directory = Directory::new("state");
-        let first = StateFile::open(&directory.0, 7000, id(1)).unwrap();
+        let directory = tempfile::tempdir().unwrap();
+        let first = StateFile::open(directory.path(), 7000, id(1)).unwrap();
         assert_eq!(first.member().node, id(1));
         // Simulate a clock that was set back after a later incarnation.
         let later = Incarnation(first.member().incarnation.0 + (1 << 40));
         first.raise_incarnation(later).unwrap();
         let promised = NodeState { shard: Some(ShardId(3)), epoch: Epoch(9) };
         first.write(promised).unwrap();
-        let twice = StateFile::open(&directory.0, 7000, id(2)).unwrap_err();
+        let twice = StateFile::open(directory.path(), 7000, id(2)).unwrap_err();
         assert!(twice.to_string().starts_with("another process has locked"), "{twice}");
         drop(first);
-        let second = StateFile::open(&directory.0, 7000, id(2)).unwrap();
+        let second = StateFile::open(directory.path(), 7000, id(2)).unwrap();
         assert_eq!(second.member().node, id(1));
         assert!(second.member().incarnation > later);
         assert_eq!(second.state(), promised);
-        let other = StateFile::open(&directory.0, 7001, id(2)).unwrap();
+        let other = StateFile::open(directory.path(), 7001, id(2)).unwrap();
         assert_eq!(other.member().node, id(2), "another port is another node");
     }
 
     #[test]
     fn corrupt_file_fails_startup() {
-        let directory = Directory::new("damaged");
-        fs::write(directory.0.join("slotward-node-7000.state"), "id 12\n").unwrap();
-        let error = StateFile::open(&directory.0, 7000, id(1)).unwrap_err();
+        let directory = tempfile::tempdir().unwrap();
+        fs::write(directory.path().join("slotward-node-7000.state"), "id 12\n").unwrap();
+        let error = StateFile::open(directory.path(), 7000, id(1)).unwrap_err();
         assert!(error.to_string().contains("is damaged"), "{error}");
     }
 
     #[test]
     fn changed_epoch_is_detected() {
-        let directory = Directory::new("flipped");
-        let path = StateFile::open(&directory.0, 7000, id(1)).unwrap().path;
+        let directory = tempfile::tempdir().unwrap();
+        let path = StateFile::open(directory.path(), 7000, id(1)).unwrap().path;
         let text = fs::read_to_string(&path).unwrap();
         assert!(parse(&text).is_ok());
         assert!(parse(&text.replace("epoch 0", "epoch 8")).is_err());

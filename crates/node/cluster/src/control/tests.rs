@@ -1,6 +1,5 @@
 //! Control plane tests that need no sentinel.
 
-use std::path::PathBuf;
 use std::sync::Arc;
 
 use slotward_commands::Group;
@@ -42,25 +41,21 @@ fn me() -> Member {
     Member { node: NodeId::from_bytes([1; 20]), incarnation: Incarnation(1) }
 }
 
-struct Directory(PathBuf);
+struct Directory(tempfile::TempDir);
 
 impl Directory {
-    fn new(name: &str) -> Self {
-        let path = std::env::temp_dir().join(format!("slotward-{name}-{}", std::process::id()));
-        std::fs::create_dir_all(&path).unwrap();
-        Directory(path)
+    fn new() -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        Directory(dir)
     }
 
     fn authority(&self, node: &Node) -> Arc<LocalAuthority> {
-        let file = StateFile::open(&self.0, 7000, me().node).unwrap();
+        let file = StateFile::open(self.0.path(), 7000, me().node).unwrap();
         let registration = registration(&node.live.load().settings, file.member(), None);
-        Arc::new(LocalAuthority::start(node, file, self.0.join("topology"), registration).unwrap())
-    }
-}
-
-impl Drop for Directory {
-    fn drop(&mut self) {
-        std::fs::remove_dir_all(&self.0).unwrap();
+        Arc::new(
+            LocalAuthority::start(node, file, self.0.path().join("topology"), registration)
+                .unwrap(),
+        )
     }
 }
 
@@ -75,7 +70,7 @@ fn change(
 
 #[test]
 fn single_node_cluster_serves_before_and_after_restart() {
-    let directory = Directory::new("one");
+    let directory = Directory::new();
     let slot = Slot::new(5).unwrap();
     let first = node();
     let authority = directory.authority(&first);

@@ -8,9 +8,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use slotward_commands::Random;
+use tempfile::TempDir;
 
 use crate::raft::SEGMENT_PREFIX;
-use crate::testing::TempDir;
 
 /// A bug that the simulation must find.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -42,7 +42,7 @@ pub(super) struct Disk {
 impl Disk {
     pub(super) fn new(plant: Plant) -> Disk {
         Disk {
-            dir: TempDir::new(),
+            dir: TempDir::new().unwrap(),
             synced: BTreeMap::new(),
             latency: Duration::from_millis(1),
             kills_in_sync: false,

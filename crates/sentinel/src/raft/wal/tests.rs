@@ -1,8 +1,9 @@
 //! Truncated, torn, corrupted and missing segments: fsynced records are recovered, or startup fails
 //! with an error.
 
+use tempfile::TempDir;
+
 use super::*;
-use crate::testing::TempDir;
 
 fn entry(index: u64, payload: &[u8]) -> Record {
     Record { kind: Kind::Entry, index, payload: payload.to_vec() }
@@ -14,7 +15,7 @@ fn reopen(dir: &TempDir) -> Result<Vec<Record>, WalError> {
 
 #[test]
 fn records_are_replayed_in_order() {
-    let dir = TempDir::new();
+    let dir = TempDir::new().unwrap();
     let (mut wal, records) = Wal::open(dir.path()).unwrap();
     assert_eq!(records, []);
     let vote = Record { kind: Kind::Vote, index: 0, payload: b"v".to_vec() };
@@ -28,7 +29,7 @@ fn records_are_replayed_in_order() {
 
 #[test]
 fn a_torn_write_loses_only_unsynced_records() {
-    let dir = TempDir::new();
+    let dir = TempDir::new().unwrap();
     let (mut wal, _) = Wal::open(dir.path()).unwrap();
     wal.append(&[entry(1, b"kept")]).unwrap();
     wal.sync().unwrap();
@@ -38,7 +39,7 @@ fn a_torn_write_loses_only_unsynced_records() {
     let path = segment_path(dir.path(), 1);
     let whole = fs::read(&path).unwrap();
     for len in synced as usize..whole.len() {
-        let torn = TempDir::new();
+        let torn = TempDir::new().unwrap();
         fs::write(segment_path(torn.path(), 1), &whole[..len]).unwrap();
         let records = reopen(&torn).unwrap();
         assert_eq!(records[0], entry(1, b"kept"), "cut at {len}");
@@ -57,7 +58,7 @@ fn a_torn_write_loses_only_unsynced_records() {
 
 #[test]
 fn corruption_of_synced_data_fails_startup() {
-    let dir = TempDir::new();
+    let dir = TempDir::new().unwrap();
     let (mut wal, _) = Wal::open(dir.path()).unwrap();
     for index in 1..4 {
         wal.append(&[entry(index, b"abc")]).unwrap();
@@ -81,7 +82,7 @@ fn corruption_of_synced_data_fails_startup() {
 
 #[test]
 fn deleting_purged_segments_keeps_the_vote() {
-    let dir = TempDir::new();
+    let dir = TempDir::new().unwrap();
     let (mut wal, _) = Wal::open(dir.path()).unwrap();
     let vote = Record { kind: Kind::Vote, index: 0, payload: b"v".to_vec() };
     wal.append(std::slice::from_ref(&vote)).unwrap();
@@ -104,7 +105,7 @@ fn deleting_purged_segments_keeps_the_vote() {
 
 #[test]
 fn a_segment_with_a_partial_header_is_recreated() {
-    let dir = TempDir::new();
+    let dir = TempDir::new().unwrap();
     let (mut wal, _) = Wal::open(dir.path()).unwrap();
     let vote = Record { kind: Kind::Vote, index: 0, payload: b"v".to_vec() };
     wal.append(std::slice::from_ref(&vote)).unwrap();
@@ -117,7 +118,7 @@ fn a_segment_with_a_partial_header_is_recreated() {
 
 #[test]
 fn a_failed_write_poisons_the_log() {
-    let dir = TempDir::new();
+    let dir = TempDir::new().unwrap();
     let (mut wal, _) = Wal::open(dir.path()).unwrap();
     wal.file = Directory::new("/dev").append("full").unwrap();
     assert!(wal.append(&[entry(1, b"a")]).is_err());
@@ -145,7 +146,7 @@ fn log_with_unsynced_tail(dir: &TempDir) -> (Vec<u8>, usize, Vec<Record>) {
 }
 
 fn recover_records(bytes: &[u8]) -> Result<Vec<Record>, WalError> {
-    let dir = TempDir::new();
+    let dir = TempDir::new().unwrap();
     fs::write(segment_path(dir.path(), 1), bytes).unwrap();
     let records = reopen(&dir)?;
     let again = reopen(&dir)?;
@@ -157,7 +158,7 @@ fn recover_records(bytes: &[u8]) -> Result<Vec<Record>, WalError> {
 
 #[test]
 fn a_truncated_log_keeps_its_complete_records() {
-    let dir = TempDir::new();
+    let dir = TempDir::new().unwrap();
     let (whole, synced, all) = log_with_unsynced_tail(&dir);
     let mut ends = Vec::new();
     let mut at = SEGMENT_HEADER_BYTES;
@@ -182,7 +183,7 @@ fn a_truncated_log_keeps_its_complete_records() {
 
 #[test]
 fn a_flipped_byte_truncates_the_tail_or_fails_startup() {
-    let dir = TempDir::new();
+    let dir = TempDir::new().unwrap();
     let (whole, synced, all) = log_with_unsynced_tail(&dir);
     for byte in SEGMENT_HEADER_BYTES..whole.len() {
         let mut damaged = whole.clone();
@@ -212,7 +213,7 @@ fn a_flipped_byte_truncates_the_tail_or_fails_startup() {
 
 #[test]
 fn bytes_that_are_missing_from_synced_data_fail_startup() {
-    let dir = TempDir::new();
+    let dir = TempDir::new().unwrap();
     let (mut wal, _) = Wal::open(dir.path()).unwrap();
     for index in 1..4 {
         wal.append(&[entry(index, b"a\r\n")]).unwrap();
@@ -225,7 +226,7 @@ fn bytes_that_are_missing_from_synced_data_fail_startup() {
 
 #[test]
 fn an_emptied_segment_fails_startup() {
-    let dir = TempDir::new();
+    let dir = TempDir::new().unwrap();
     three_segments(&dir);
     fs::write(segment_path(dir.path(), 3), b"").unwrap();
     assert!(matches!(reopen(&dir), Err(WalError::Emptied { .. })));
@@ -233,7 +234,7 @@ fn an_emptied_segment_fails_startup() {
 
 #[test]
 fn a_corrupt_last_entry_is_detected_after_a_clean_shutdown() {
-    let dir = TempDir::new();
+    let dir = TempDir::new().unwrap();
     let (mut wal, _) = Wal::open(dir.path()).unwrap();
     wal.append(&[Record { kind: Kind::Vote, index: 0, payload: b"v".to_vec() }]).unwrap();
     wal.append(&[entry(1, b"last")]).unwrap();
@@ -265,7 +266,7 @@ fn three_segments(dir: &TempDir) -> Vec<Record> {
 
 #[test]
 fn any_missing_segment_is_detected() {
-    let dir = TempDir::new();
+    let dir = TempDir::new().unwrap();
     three_segments(&dir);
     for (lost, named) in [(2, 2), (3, 3)] {
         let path = segment_path(dir.path(), lost);
@@ -284,7 +285,7 @@ fn any_missing_segment_is_detected() {
 
 #[test]
 fn a_crash_between_two_segments_loses_nothing() {
-    let dir = TempDir::new();
+    let dir = TempDir::new().unwrap();
     let all = three_segments(&dir);
     let (second, third) = (segment_path(dir.path(), 2), segment_path(dir.path(), 3));
     let (sealed, begun) = (fs::read(&second).unwrap(), fs::read(&third).unwrap());
