@@ -326,7 +326,7 @@ impl MoveDriver {
     ///
     /// A write is appended under its slot lock. With all the locks held, the log therefore has
     /// every write to the slots, and its end is the final offset. Commands that wait for a lock
-    /// check ownership once they have it (rule 11).
+    /// check ownership once they have it, so none writes to a slot that has moved meanwhile.
     async fn pause(&mut self, id: MoveId, slots: &SlotRanges) -> Option<MoveEvent> {
         let lock_future = locks::lock_outside_barrier(&self.node, slots.slots());
         let Ok((multi_slot, locked)) = timeout(LOCK_TIMEOUT, lock_future).await else {

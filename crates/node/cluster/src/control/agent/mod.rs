@@ -620,7 +620,7 @@ impl Agent {
         }
         // Queue cluster-wide state before any operation that lets the node serve. A master promoted
         // during a switch between regions must not accept a write before it knows that its region
-        // has yielded (rule 17 of docs/internals/cross-region.md).
+        // has yielded. See docs/internals/cross-region.md.
         for kind in SharedStateKind::ALL {
             // Outside cluster mode, these are replicated with the data.
             let is_data = matches!(kind, SharedStateKind::Functions | SharedStateKind::Indexes);
