@@ -110,7 +110,9 @@ impl ExecutionContext<'_> {
         is_recorded
     }
 
-    /// Rule 28 saves memory only while no deltas leave, so it costs these lookups only then.
+    /// Notes which of the command's keys do not exist yet. A key that was created after its slot's
+    /// last delta needs no tombstone. That saves memory only while no deltas leave, so these
+    /// lookups are made only then.
     #[inline(never)]
     fn find_absent_keys(&mut self, request: &Request<'_>, locked: &mut Locked<'static>) {
         let mut indexes = Vec::new();

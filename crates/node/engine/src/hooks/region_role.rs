@@ -1,6 +1,6 @@
 //! Puts the region's role into effect: eras, paused or refused writes, and the age of reads.
 //!
-//! Rule numbers refer to docs/internals/cross-region.md.
+//! See docs/internals/cross-region.md.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -153,7 +153,7 @@ impl Node {
 
     /// Call on a new master, before its first write.
     pub async fn resume_regions(&self, epoch: Epoch) {
-        // Rule 9: the era begins before the first write.
+        // A new era begins before the first write, so that no two writes share a position.
         if self.regions.region().is_some() || self.regions.is_counting() {
             self.barrier.run(|| self.log_region_role()).await;
         }
@@ -162,8 +162,8 @@ impl Node {
         }
     }
 
-    /// Starts an era before a primary's master writes (rule 9), or ends counting if there is no
-    /// second region. Call inside a barrier action.
+    /// Starts an era before a primary's master writes, or ends counting if there is no second
+    /// region. Call inside a barrier action.
     ///
     /// An earlier master, in this region or the other, may have written units that this one lacks.
     /// In the same era, the next writes would take their positions, and the divergence would go

@@ -26,8 +26,9 @@ const METADATA_BYTES_MIN: u64 = 32 << 20;
 const METADATA_DIVISOR: u64 = 4;
 /// The part of the allowance that remains for other writes once deletions are refused.
 const RESERVE_DIVISOR: u64 = 8;
-/// The TTLs of a slot that is not confirmed may be stale, or its host's clock wrong. Its keys expire in
-/// the background only after this time, or if their metadata piles up. A copy takes that back (rule 26).
+/// The TTLs of a slot that is not confirmed may be stale, or its host's clock wrong. Its keys
+/// expire in the background only after this time, or if their metadata piles up. If a copy then
+/// replaces the slot, those deletions are not repeated on it.
 const UNCONFIRMED_EXPIRY_DELAY_MS: i64 = 60_000;
 /// Up to this age, metadata is about to be collected anyway.
 const HEALTHY_STABLE_AGE_MS: i64 = 5000;
@@ -208,7 +209,9 @@ impl Node {
         }
     }
 
-    /// Rule 12. Call inside a barrier action, before a new master writes.
+    /// Marks the slots as unconfirmed if this new master may lack writes that other regions have.
+    /// They then exchange no deltas until they are confirmed or copied. Call inside a barrier
+    /// action, before a new master writes.
     pub(crate) fn resume_metadata(&self, epoch: Epoch) {
         let active = &self.regions.active;
         if active.membership().is_some() {
@@ -220,8 +223,9 @@ impl Node {
         }
     }
 
-    /// Whether this master has all that its predecessors have sent (rule 1). Any other promotion
-    /// leaves it alone in the in-sync set.
+    /// Whether this master was promoted from the in-sync set. It then has all that its predecessors
+    /// have sent, since nothing leaves before that set holds it. Any other promotion leaves it
+    /// alone in the set.
     fn was_promoted_in_sync(&self, epoch: Epoch) -> bool {
         let map = self.cluster.slot_map.load();
         let shard = map.me().and_then(|me| map.topology().shard_of(me));

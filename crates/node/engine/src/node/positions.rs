@@ -1,7 +1,7 @@
 //! Keeps the slots' positions by reading the replication log, so that workers do nothing for it.
 //! A background thread reads periodically, and any user of the positions reads the rest.
 //!
-//! Rule numbers refer to docs/internals/cross-region.md.
+//! See docs/internals/cross-region.md.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -280,7 +280,8 @@ impl Node {
             self.log_note(slotward_crdt::Note::Forget(slots.clone()));
         }
         if self.regions.departures.get().is_some() {
-            // Rule 4: a new tenure ends the slots' subscriptions and copies, even if they return.
+            // A new tenure ends the slots' subscriptions and copies, even if the slots return. A
+            // late unit could otherwise take another's position.
             for slot in slots.slots() {
                 self.regions.departures(slot).fetch_add(1, Ordering::SeqCst);
             }

@@ -4,7 +4,7 @@
 //! with every command. Decides nothing itself.
 //!
 //! **Invariant:** a reply is sent only if the role and epoch have not changed since the command
-//! ran, and a master's lease is still valid (rule 10 in docs/internals/failover.md).
+//! ran, and a master's lease is still valid. See docs/internals/failover.md.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 

@@ -143,7 +143,7 @@ impl MasterLink {
     /// Stops replicating. Returns once all received data has been applied and the link has stopped.
     ///
     /// The offset cannot change afterwards, so the sentinels can compare it with those of other
-    /// candidates (rule 5).
+    /// candidates.
     pub async fn halt(&self) {
         let version = self.set_target(None);
         let mut active_version = self.active_version.subscribe();

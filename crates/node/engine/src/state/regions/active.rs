@@ -25,7 +25,8 @@ pub struct ActiveState {
     pub membership: ArcSwapOption<Membership>,
     /// Allocated on first use.
     metadata: OnceLock<Metadata>,
-    /// The latest time that the other region would accept, in Unix milliseconds (rule 15).
+    /// The latest time that the other region would accept, in Unix milliseconds. It stops a link
+    /// whose timestamps are too far ahead, so that a wrong clock does not spread.
     pub time_limit: AtomicI64,
     /// The time up to which keys expire in the background: that of the slowest region's clock.
     pub expiry_horizon: AtomicI64,

@@ -26,7 +26,7 @@ pub struct LoggedBlock {
     /// The writes.
     pub block: Block,
     /// The replication offset after the last unit. The block may leave the region once the in-sync
-    /// set holds it (rule 1).
+    /// set holds it.
     pub end: ReplOffset,
 }
 

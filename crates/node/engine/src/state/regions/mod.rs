@@ -1,6 +1,6 @@
 //! The node's state for replication between regions. The links are in the crate `node-regions`.
 //!
-//! Rule numbers refer to docs/internals/cross-region.md.
+//! See docs/internals/cross-region.md.
 
 pub mod active;
 pub mod backlog;
@@ -45,7 +45,7 @@ pub enum Mode {
     /// Writes wait for the outcome of a switch.
     Paused,
     /// The outcome of a switch is overdue, so writes are refused. They cannot resume, because the
-    /// follower may have taken over (rule 15).
+    /// follower may have taken over.
     Undecided,
     /// The region applies the primary's writes.
     Follower,
