@@ -14,10 +14,11 @@ use super::{RETRY_DELAY, dial, members};
 /// The time for which an unreachable node is tried before its units count as missing.
 const UNREACHABLE_GRACE: Duration = Duration::from_secs(10);
 
-/// Passes the wanted units to `emit`, as far as any node has them (rule 8).
+/// Passes the wanted units to `emit`, as far as any node has them.
 ///
 /// Units stay in the logs of the shard that executed them, also when their slot moves. Any node may
-/// be asked, even a deposed master, because [`Backfill::select`] checks each unit's era (rule 6).
+/// be asked, even a deposed master, because [`Backfill::select`] accepts only units whose era is in
+/// the slot's lineage.
 pub(super) async fn search(
     node: &Arc<Node>,
     wanted: &mut Backfill,

@@ -40,7 +40,8 @@ pub(super) async fn send(
     let started = copy::begin(node, scanned, Arc::default(), accepts_pieces, capture).await;
     let (mut parts, (lineages, end, prelude)) =
         started.map(|(copy, captured)| (copy.parts, captured))?;
-    // Rule 1 holds for copies too: the snapshot may contain writes that no replica has yet.
+    // The snapshot may contain writes that no replica has yet. It leaves only once the in-sync set
+    // holds them, so that a failover cannot take back what the follower has.
     master.wait_replicated(end.offset).await?;
     master.ensure_serves(follower)?;
     connection.reply(&CopyHeader { lineages, bytes }).await?;

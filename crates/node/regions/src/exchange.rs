@@ -4,7 +4,7 @@
 //! coordinator, the first of [`members::masters`], adopts definitions (functions, indexes and
 //! users) and takes over.
 //!
-//! Rule numbers refer to docs/internals/cross-region.md.
+//! See docs/internals/cross-region.md.
 
 use std::convert::Infallible;
 use std::rc::Rc;
@@ -130,7 +130,7 @@ impl Exchanger {
             if own.resync != Resync::Never {
                 definitions::save(node, own.term, surplus).await?;
             } else if !surplus.is_empty() && !shares_lineage(node).await {
-                // Rule 11: the primary may have lost the definitions, rather than dropped them.
+                // The primary may have lost the definitions, rather than dropped them.
                 is_complete = false;
                 continue;
             }
@@ -149,7 +149,7 @@ impl Exchanger {
             let deadline = Instant::now() + CHECKPOINT_TIMEOUT;
             while own.role == Role::Claiming && Instant::now() < deadline {
                 // `take_over` runs on the committed state. If a timeout has abandoned the attempt
-                // meanwhile, it does nothing (rule 15).
+                // meanwhile, it does nothing, because the primary may have resumed writes.
                 if let Some(reached) = total_checkpoint(node, &own).await
                     && transition(node, |own| own.take_over(&reached, peer, last)).await?
                 {
@@ -161,8 +161,8 @@ impl Exchanger {
             && own.resync != Resync::Never
             && status::region_status(node).await.has_resynced()
         {
-            // Rule 11: the permission to discard data was for one divergence. Left in place, it
-            // would let a primary that later loses its data overwrite this region.
+            // The permission to discard data was for one divergence. Left in place, it would let a
+            // primary that later loses its data overwrite this region.
             let end_resync = |current: &Region| {
                 if *current != *own {
                     return None;
@@ -207,8 +207,7 @@ pub(super) async fn reply(node: &Arc<Node>, request: &Exchange) -> anyhow::Resul
     let mut summary = Summary { masters: Vec::new(), definitions: Vec::new(), last: None, region };
     if summary.region.serves(&request.region) {
         // Only the follower's coordinator gets the final checkpoint, because only it adopts
-        // definitions. They are read afterwards, and cannot change while this region yields
-        // (rule 18).
+        // definitions. They are read afterwards, and cannot change while this region yields.
         if summary.region.role == Role::Yielding && request.coordinator.is_some() {
             summary.last = total_checkpoint(node, &summary.region).await;
         }
@@ -259,8 +258,8 @@ pub(super) async fn checkpoint(node: &Arc<Node>, state: &Region) -> anyhow::Resu
     let master = Master::new(node)?;
     let (checkpoint, end) =
         node.with_positions(|positions, end| (positions.checkpoint(&node.shard_slots()), end));
-    // Rules 1 and 16: a failover must not take back a unit that the checkpoint counts. In the
-    // follower, that would lose a write after the old primary had been told that all had arrived.
+    // A failover must not take back a unit that the checkpoint counts. In the follower, that would
+    // lose a write after the old primary had been told that all had arrived.
     timeout(MEMBER_TIMEOUT, master.wait_replicated(end.offset)).await??;
     // If the attempt was abandoned during the wait, writes may have resumed.
     ensure!(has_entered(), "the region's role has changed");

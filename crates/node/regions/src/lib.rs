@@ -3,8 +3,6 @@
 //!
 //! `region-port` is served on its own thread. A follower's master applies units on the applier
 //! thread, which it shares with slot moves.
-//!
-//! Rule numbers refer to docs/internals/cross-region.md.
 
 pub(crate) mod active;
 mod backfill;
@@ -157,8 +155,8 @@ async fn maintain(node: &Arc<Node>, region: Option<Arc<Region>>, age: Duration) 
     }
     let is_overdue =
         || age > PAUSE_MAX && mode() == Mode::Paused && node.regions.region() == region;
-    // Rule 15: an overdue switch never resumes writes, because the follower may have taken over.
-    // Clients get an error instead of waiting further.
+    // An overdue switch never resumes writes, because the follower may have taken over. Clients get
+    // an error instead of waiting further.
     run_if(node, is_overdue, || node.set_region_mode(Mode::Undecided)).await;
     // Slots that were assigned without a move.
     let has_new_slots = || {

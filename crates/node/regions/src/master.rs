@@ -1,6 +1,6 @@
 //! This node as its shard's master, for one epoch.
 //!
-//! Rule numbers refer to docs/internals/cross-region.md.
+//! See docs/internals/cross-region.md.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -60,7 +60,8 @@ impl Master {
         Ok(())
     }
 
-    /// Waits until the in-sync set holds the log up to `end` (rule 1).
+    /// Waits until the in-sync set holds the log up to `end`. Data leaves the region only then, so
+    /// that a failover cannot take back what the follower has.
     pub(super) async fn wait_replicated(&self, end: ReplOffset) -> anyhow::Result<()> {
         self.wait_for_in_sync_set(end, is_replicated).await
     }

@@ -1,11 +1,12 @@
 //! Changes of the region's state in the Raft log: `follow`, `unfollow` and the steps of a switch.
 //!
 //! [`Region`] decides each step of a switch, and explains why it is safe. This module commits the
-//! steps. Rule numbers refer to docs/internals/cross-region.md.
+//! steps. See docs/internals/cross-region.md.
 //!
 //! **Invariant:** a state is committed only if the state that it was computed from is still
 //! current. Any master may propose a step, and a takeover may race with a timeout. Only one of two
-//! such steps commits, and the other is computed again from the result. Rule 15 depends on this.
+//! such steps commits, and the other is computed again from the result. Otherwise, the follower
+//! could both abandon a switch and take over, and both regions would accept writes.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -264,8 +265,8 @@ fn check_follower(own: &NodeFacts, sources: &[NodeFacts], replace: bool) -> anyh
         human_bytes(bytes),
         human_bytes(own.maxmemory)
     );
-    // Rule 11 does not protect this data. It has no position, so the first copy replaces it without
-    // a rollback file.
+    // Existing data has no position, so it does not count as diverged. The first copy replaces it
+    // without a rollback file.
     ensure!(
         replace || !own.has_data,
         "{address} has keys, functions or indexes: --replace discards them"
@@ -362,8 +363,8 @@ async fn follow_again(
         })?;
     }
     let step = |own: &Region| {
-        // Rule 11: the operator agreed to discard data in favor of this term's primary. After a
-        // switch, that consent no longer applies.
+        // The operator agreed to discard data in favor of this term's primary. After a switch, that
+        // consent no longer applies.
         if own.term != region.term {
             return None;
         }

@@ -92,7 +92,8 @@ impl Link<'_> {
             ToSource::Unsubscribe(slots) => drop(self.sender.unsubscribe(&slots)),
             ToSource::Probe(sent) => {
                 let offset = self.master.node.replication.last_write_offset();
-                // Rule 13: writes that are not counted yet may already have been acknowledged.
+                // Writes that are not counted yet may already have been acknowledged. The answer
+                // follows them too, or it would understate the lag.
                 let end = self.master.node.count_units();
                 if end.block == self.sender.next_block() {
                     self.transfer.lock().offset = Some(offset);
@@ -103,7 +104,7 @@ impl Link<'_> {
         Ok(())
     }
 
-    /// Whether the slot has stayed here since it was subscribed (rule 4).
+    /// Whether the slot has stayed here since it was subscribed. A move ends its subscription.
     fn is_owned(&self, slot: Slot) -> bool {
         self.master.node.tenure(slot).is_some_and(|tenure| self.tenures.get(&slot) == Some(&tenure))
     }
@@ -113,7 +114,7 @@ impl Link<'_> {
         let (mut lineages, end) =
             self.master.node.with_positions(|positions, end| (positions.lineages(slots), end));
         lineages.retain(|slot, _| self.is_owned(*slot));
-        // Rule 1: the backfill sends units up to these positions.
+        // The backfill sends units up to these positions, so the in-sync set must hold them first.
         self.master.wait_replicated(end.offset).await?;
         Ok((lineages, end))
     }
@@ -161,7 +162,8 @@ impl Link<'_> {
     async fn on_block(&mut self, block: Option<Arc<LoggedBlock>>) -> anyhow::Result<()> {
         self.send_marks().await?;
         let end = if let Some(LoggedBlock { block, end }) = block.as_deref() {
-            // Rule 1. Slots may leave during the wait, so ownership is checked after it (rule 4).
+            // A block is sent only once the in-sync set holds it. Slots may move away during the
+            // wait, which ends their subscriptions, so ownership is checked after it.
             self.master.wait_replicated(*end).await?;
             self.release_moved_slots().await?;
             for message in self.sender.on_block(block) {

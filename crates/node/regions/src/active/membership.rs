@@ -106,8 +106,8 @@ pub(super) async fn admit(
 /// Removes a region that may be unreachable.
 pub(crate) async fn remove_by_name(node: &Arc<Node>, by: String, name: &str) -> anyhow::Result<()> {
     let own = committed(node).context(NOT_ACTIVE)?;
-    // The removed region may have the only data, and blank slots would then count as complete (rule 16).
-    // Those of the founder have had their data from the start.
+    // The removed region may have the only data. Without it, slots that have not been copied yet
+    // would count as complete. The founder's slots have had their data from the start.
     if own.token != own.group {
         let request = Request::Active(ActiveRequest::MasterReport);
         let reports =

@@ -197,7 +197,8 @@ impl Session {
         merges
     }
 
-    /// Whether a delta would be refused by rule 32, as after an eviction here.
+    /// Whether a delta omits the start of a string that this node lacks, as after an eviction. Such
+    /// a delta is refused, because the rest would be appended to another value.
     async fn lacks_prefix(
         &self,
         merges: &mut [SlotMerge],

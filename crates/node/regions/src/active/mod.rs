@@ -3,7 +3,7 @@
 //! A master's tasks all run on the applier thread, which also drives slot moves. Between two
 //! awaits, no slot can therefore be handed off. Other threads help only with slots that it has locked.
 //!
-//! Rule numbers refer to docs/internals/active-active.md.
+//! See docs/internals/active-active.md.
 
 mod coordinator;
 mod exchange;

@@ -162,7 +162,8 @@ impl Session {
         CURRENT.with_borrow(Weak::upgrade).filter(|session| session.is_current())
     }
 
-    /// Whether the epoch and the roster last. Nothing is merged afterwards (rule 14).
+    /// Whether the epoch and the roster are unchanged. Nothing is merged once they change, so that
+    /// a removed region's late writes cannot meet data whose metadata has been collected.
     pub(super) fn is_current(&self) -> bool {
         let membership = self.node.regions.active.membership.load();
         let is_same = |own: &Membership| {
@@ -216,7 +217,7 @@ impl Session {
         drop(timeout(MERGE_WAIT_MAX, self.merging.lock()).await);
     }
 
-    /// Whether writes become visible in their order across slots (rule 35).
+    /// Whether writes become visible in their order across slots.
     pub(super) fn keeps_order(&self) -> bool {
         !self.node.is_cluster()
     }
@@ -232,8 +233,8 @@ impl Session {
             && node.persistence.aof.write_error().is_none()
     }
 
-    /// Whether clocks may change without their slots' locks. During a handoff, the target would
-    /// not learn of it (rule 18).
+    /// Whether clocks may change without their slots' locks. During a handoff, the target would not
+    /// learn of a new heartbeat, and could give a write an earlier timestamp than promised.
     pub(super) fn may_change_clocks(&self) -> bool {
         // A slot may have arrived from a master that already counts a new region.
         let committed = self.node.cluster.slot_map.load().topology().regions.version;
@@ -257,7 +258,8 @@ impl Session {
         self.wait_until(|| !self.node.persistence.aof.holds_replies(end)).await
     }
 
-    /// Rule 1: waits until a message that was built just now may leave.
+    /// Waits until the in-sync set holds the log so far. A message that was built just now may
+    /// leave only then, so that a failover cannot take back what another region has received.
     pub(super) async fn wait_replicated(&self) -> anyhow::Result<()> {
         let end = self.node.replication.offset();
         self.wait_for_disk().await?;
@@ -320,7 +322,8 @@ impl Session {
         times.map(|(time, at)| UnixMillis(time + at.elapsed().as_millis() as i64))
     }
 
-    /// Rule 29: forgets a start at a time that the other regions would refuse.
+    /// If this master started while its clock was ahead, moves the versions of its unconfirmed
+    /// slots back. The other regions would otherwise refuse their writes.
     async fn correct_start(&self) {
         let metadata = self.metadata();
         let is_due = || {

@@ -1,7 +1,7 @@
 //! The end of a link that sends deltas.
 //!
-//! Outside a cluster, writes must become visible in their order, across slots. A link therefore sends
-//! *steps*: deltas that together lead to a state that the source has had at one moment (rule 35).
+//! Outside a cluster, writes must become visible in their order, across slots. A link therefore
+//! sends *steps*: deltas that together lead to a state that the source has had at one moment.
 
 use std::convert::Infallible;
 use std::rc::Rc;
@@ -47,7 +47,8 @@ pub(super) async fn serve(
     let session = Session::current().context("the node is not a master of an active region")?;
     let own = session.node.regions.active.membership();
     own.filter(|own| envelope.is_for(own)).context("the node belongs to another group")?;
-    // Subscriptions follow this reply, so their reports are newer than this master (rule 13).
+    // Subscriptions follow this reply, so their reports were made after this master took over. An
+    // older report could miss writes that this master lacks.
     connection.reply(&()).await?;
     let mut link = Link {
         sender: Arc::new(Mutex::new(Sender::new(envelope.from.id, session.metadata()))),

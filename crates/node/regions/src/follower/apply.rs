@@ -203,7 +203,7 @@ impl Follower {
         }
         ensure!(!self.lacks_memory(&commands), OUT_OF_MEMORY);
         // Checked again under the slot locks: the role may have changed, or a slot may have moved,
-        // while this task waited for them (rule 4).
+        // while this task waited for them. A move ends the slot's subscription.
         let admit = || {
             self.is_writable()
                 && entries.iter().all(|entry| {
@@ -212,7 +212,8 @@ impl Follower {
         };
         let log = |has_succeeded| {
             if has_succeeded {
-                // Rule 10: a new era must be in the log before its first unit.
+                // A new era must be in the log before its first unit, so that the follower can
+                // resume from its position.
                 for entry in entries {
                     let record = self.receiver.borrow_mut().on_applied(entry);
                     if let Some(record) = record {

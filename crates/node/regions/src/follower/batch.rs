@@ -21,7 +21,7 @@ const ENTRIES_MIN: usize = 64;
 /// A unit in a batch.
 struct Queued {
     slot: Slot,
-    /// The start of an era, which must precede the unit in the log (rule 10).
+    /// The start of an era, which must precede the unit in the log.
     record: Option<Record>,
 }
 

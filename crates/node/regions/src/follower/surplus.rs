@@ -13,8 +13,8 @@ use crate::backfill;
 use crate::spool::Spool;
 
 impl Follower {
-    /// Rule 11: the slots are copied only once their writes are saved. If that fails, they stop and
-    /// keep their data.
+    /// Saves the writes of diverged slots, which a copy may replace only afterwards. If that fails,
+    /// the slots stop and keep their data.
     pub(super) async fn save_surplus(self: Rc<Self>, mut divergence: Divergence) {
         match self.write_rollback_files(&mut divergence).await {
             Ok(()) => self.node.with_positions(|positions, _| {
