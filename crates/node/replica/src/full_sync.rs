@@ -1,7 +1,7 @@
 //! A replica's side of a full sync: receives the snapshot, and replaces the data set with it.
 //!
-//! **Invariant** (rule 9): a member of the in-sync set always has one whole copy. It drops its old
-//! data only once all of the new data are in memory, or in a file.
+//! **Invariant:** a member of the in-sync set always has one whole copy. It drops its old data only
+//! once all of the new data are in memory, or in a file.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -173,7 +173,8 @@ impl LinkToMaster {
     pub(super) async fn on_data_lost(&self, error: &LinkError) {
         let node = &self.node;
         if self.is_in_sync_member() {
-            // Only a restart ends the membership at once (rule 4), and it loads the old files.
+            // A node without data must leave the in-sync set. Membership applies to one
+            // incarnation, so only a restart ends it at once. The restart also loads the old files.
             tracing::error!(
                 "cannot load a full sync after dropping the old data, exiting: {error}"
             );

@@ -166,8 +166,8 @@ pub async fn become_master(node: &Node, identity: slotward_topology::Member, epo
     // Other members may lack the existing data.
     let end = replication.offset();
     replication.slot_offsets.get_or_init(|| SlotOffsets::new(end)).record(None, end);
-    // A link is bound to the epoch of its handshake (rule 8). Even a master that is only
-    // confirmed needs new links, or no acknowledgement would count in its new epoch.
+    // A link is bound to the epoch of its handshake. Even a master that is only confirmed needs new
+    // links, or no acknowledgement would count in its new epoch.
     replication.replicas.disconnect_all();
 }
 

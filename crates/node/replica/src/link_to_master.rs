@@ -310,7 +310,8 @@ impl LinkToMaster {
             is_copy_only: false,
             hides_from_sentinels: false,
             is_unencrypted: !slotward_encryption::key_store().is_enabled(),
-            // Sentinels never make a restarted node the master on its own account (rule 4).
+            // A master that has restarted without its files refuses a returning replica. With
+            // sentinels, that is not needed: a restarted node is master only once promoted.
             is_returning: self.target.members.is_none()
                 && self.has_followed.get()
                 && self.node.keyspace.total_keys() > 0,
@@ -341,8 +342,8 @@ impl LinkToMaster {
         }
     }
 
-    /// The position to request a partial resync from, if the data is known to match it (rule 9).
-    /// The master checks only the position, and cannot see the data.
+    /// The position to request a partial resync from, if the data is known to match it. The master
+    /// checks only the position, and cannot see the data.
     fn resume_position(&self) -> Option<Resume> {
         let replication = &self.node.replication;
         // An inactive log has not recorded the writes.

@@ -200,7 +200,7 @@ impl Streaming<'_> {
                     LinkEvent::AckRequest => ack_wanted = true,
                 })?;
                 // The stamp is not echoed here. The echo is a promise, which the state machine must
-                // record before it is sent (rule 2).
+                // record before it is sent.
                 if let Some((sent, lease)) = stamp
                     && let Some(members) = self.to_master.target.members
                 {
@@ -292,7 +292,7 @@ impl LinkToMaster {
     /// The stamp that the state machine has promised to this master, and that is not echoed yet.
     fn take_lease_ack(&self) -> Option<u64> {
         let (epoch, sent) = self.link().lease_ack.lock().take()?;
-        // An acknowledgement meant for an earlier master would be a false promise to this one (rule 8).
+        // An acknowledgement meant for an earlier master would be a false promise to this one.
         (self.target.members?.replica.epoch == epoch).then_some(sent)
     }
 }
@@ -453,6 +453,6 @@ fn append_unit(node: &Node, unit: &Unit<'_>, target: Target) {
     } else {
         log.append_verbatim(unit.bytes(), unit.db, target)
     };
-    // Rule 9: partial resyncs and the choice of a successor both compare offsets across nodes.
+    // Partial resyncs and the choice of a successor both compare offsets across nodes.
     assert_eq!(end, unit.end, "a replica's log offset must match its master's");
 }

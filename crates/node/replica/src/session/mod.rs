@@ -134,8 +134,8 @@ pub async fn serve(detached: Rc<DetachedConnection>, request: SyncRequest) {
     if !node.replication.replicas.is_any_waiting() {
         crate::snapshot::stop_all(&node);
     }
-    // Rule 10: this is reported before the connection closes. The replica may mistake that for a
-    // crash, so the master must stop relying on its promise first.
+    // The link's end is reported before the connection closes. The replica may mistake a closed
+    // connection for a crash, so the master must stop relying on its promise first.
     if let Some(member) = replica.peer.member.filter(|_| !closed_by_peer) {
         let of = slotward_topology::Member { node: member.node, incarnation: member.incarnation };
         node.replication.emit_event(NodeEvent::ReplicaGone { member: of, epoch: member.epoch });
@@ -238,8 +238,8 @@ impl Session {
         } else {
             let local = *replication.identity.lock();
             let local_epoch = local.map(|local| local.epoch);
-            // Rule 9: the epoch may have changed since the replica's `REPLCONF`. The replica is
-            // registered by now, so a later epoch disconnects it.
+            // A replica must be in the master's epoch, which may have changed since its `REPLCONF`.
+            // The replica is registered by now, so a later epoch disconnects it.
             match self.replica.peer.member {
                 Some(member) if local_epoch != Some(member.epoch) => {
                     Some(format!("-STALEEPOCH this node left epoch {}\r\n", member.epoch))
@@ -579,8 +579,8 @@ impl Session {
         let durable = durable.map(|durable| durable.min(offset));
         self.replica.set_durable(durable);
         self.node.replication.replicas.ack_notify.notify_waiters();
-        // Rule 8: the acknowledgement counts for the node, incarnation and epoch of the handshake,
-        // whatever the current epoch is.
+        // The acknowledgement counts for the node, incarnation and epoch of the handshake, whatever
+        // the current epoch is.
         let Some(member) = self.replica.peer.member else { return Ok(()) };
         let epoch = member.epoch;
         let from = slotward_topology::Member { node: member.node, incarnation: member.incarnation };
