@@ -67,7 +67,7 @@ pub async fn start(node: &Arc<Node>) -> anyhow::Result<()> {
     }
     let end = load(node, &journal, &settings).await?;
     keep_unlisted_files(&journal)?;
-    // With sentinels, a restarted node is never master on its own account (rule 4), so it restores
+    // With sentinels, a restarted node is master only once they have promoted it, so it restores
     // its position as a replica.
     if let Some(stream) = end.position.position() {
         let is_replica = node.role.load().is_managed() || settings.replicaof.is_some();

@@ -161,8 +161,8 @@ impl PreparedSnapshot {
 /// Auxiliary field with the data's shard and epoch. After a whole shard restarts, the newest epoch
 /// determines which node is ahead.
 ///
-/// Offsets alone cannot: a deposed master may have the longer log (rule 5). The name is part of the
-/// file format.
+/// Offsets alone cannot: a deposed master may have the longer log. The name is part of the file
+/// format.
 const EPOCH_AUX: &str = "slotward-history";
 
 fn epoch_aux((shard, epoch): (ShardId, Epoch)) -> (&'static str, String) {
