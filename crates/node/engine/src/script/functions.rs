@@ -169,7 +169,7 @@ impl Functions {
         mut self,
         (node, interpreter): (&Node, &mut Interpreter),
         sources: &[Vec<u8>],
-        (replace, has_timeout): (bool, bool),
+        LoadOptions { replace, has_timeout }: LoadOptions,
     ) -> Result<Functions, String> {
         for text in sources {
             let library = interpreter.new_library(node, text, has_timeout)?;
@@ -339,18 +339,26 @@ impl ExecutionContext<'_> {
     }
 }
 
-/// `DEBUG RELOAD`: loads the RDB's libraries, first removing the existing libraries if `flush` is
-/// set. `merge` allows overwriting libraries of the same name.
+/// How [`Functions::with_all`] adds libraries.
+#[derive(Debug, Default, Clone, Copy)]
+pub struct LoadOptions {
+    /// A library may overwrite one of the same name.
+    pub replace: bool,
+    /// The load timeout applies. It does not to libraries that another node has accepted.
+    pub has_timeout: bool,
+}
+
+/// `DEBUG RELOAD`: adds the RDB's libraries to `base`, and makes the result the node's functions.
 pub fn reload_functions(
     worker: &Worker,
+    base: Functions,
     sources: &[Vec<u8>],
-    (flush, merge): (bool, bool),
+    options: LoadOptions,
 ) -> Result<(), String> {
     let scripts = &worker.node.scripts;
-    let base = if flush { Functions::empty() } else { Functions::clone(&scripts.functions.load()) };
     let mut interpreter =
         worker.interpreters.take(worker, true).expect("the pool limit is bypassed");
-    let functions = base.with_all((&worker.node, &mut interpreter), sources, (merge, false));
+    let functions = base.with_all((&worker.node, &mut interpreter), sources, options);
     worker.interpreters.release(&worker.node, interpreter);
     scripts.install_loaded(Arc::new(functions?));
     Ok(())
@@ -390,8 +398,11 @@ impl Functions {
     pub fn from_rdb(worker: &Worker, sources: &[Vec<u8>]) -> Result<Functions, String> {
         let mut interpreter =
             worker.interpreters.take(worker, true).expect("the pool limit is bypassed");
-        let functions =
-            Functions::empty().with_all((&worker.node, &mut interpreter), sources, (false, false));
+        let functions = Functions::empty().with_all(
+            (&worker.node, &mut interpreter),
+            sources,
+            LoadOptions::default(),
+        );
         worker.interpreters.release(&worker.node, interpreter);
         functions
     }

@@ -35,7 +35,9 @@ mod tier;
 
 pub(crate) use debug::Debug;
 pub(crate) use forwarded::{cache_text, is_missing, prepare_forwarding};
-pub use functions::{Functions, install_cluster_functions, reload_functions, stored_functions};
+pub use functions::{
+    Functions, LoadOptions, install_cluster_functions, reload_functions, stored_functions,
+};
 pub(crate) use history::History;
 pub(crate) use host::ScriptLocks;
 pub use machines::InterpreterPool;

@@ -72,7 +72,13 @@ pub(super) async fn reload(call: &mut NodeCall<'_>) -> CommandResult {
     let functions = load_snapshot(&node, flush && !is_in_place, saved_offset)
         .await
         .map_err(|error| load_error(error.to_string()))?;
-    script::reload_functions(call.worker, &functions, (flush, merge)).map_err(load_error)?;
+    let base = if flush {
+        script::Functions::empty()
+    } else {
+        script::Functions::clone(&node.scripts.functions.load())
+    };
+    let options = script::LoadOptions { replace: merge, has_timeout: false };
+    script::reload_functions(call.worker, base, &functions, options).map_err(load_error)?;
     call.reply.ok();
     Ok(())
 }

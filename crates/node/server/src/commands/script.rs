@@ -513,7 +513,8 @@ fn function_restore(call: &mut NodeCall<'_>) -> CommandResult {
             return Ok(());
         }
     }
-    let options = (replace, call.role.is_master());
+    let options =
+        slotward_engine::script::LoadOptions { replace, has_timeout: call.role.is_master() };
     let functions = with_interpreter(call, |interpreter, call| {
         current.with_all((call.node, interpreter), &sources, options)
     })?;
