@@ -81,7 +81,6 @@ pub(crate) fn simulator() -> Result<(), String> {
 /// Runs the real Raft under simulation. `seeds` is a count, and optionally the first seed.
 pub(crate) fn simulate_raft(seeds: &str) -> Result<(), String> {
     let mut test = cargo(&["test", "--locked", "-p", "slotward-sentinel", "--lib"]);
-    test.arg("--config=profile.dev.package.openraft.opt-level=1");
     test.args(["--", "--nocapture", "raft::simulation::random_faults"]);
     run(test.env("SLOTWARD_RAFT_SEEDS", seeds))
 }
