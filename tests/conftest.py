@@ -48,7 +48,6 @@ def folder():
 def production_workers(monkeypatch):
     """The test's nodes start as many workers as on a production machine."""
     monkeypatch.setenv("SLOTWARD_IO_THREADS", str(harness.PRODUCTION_WORKERS))
-    monkeypatch.setenv("SLOTWARD_IO_THREADS_ALWAYS_ACTIVE", "yes")
 
 
 @pytest.fixture

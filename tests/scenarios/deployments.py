@@ -2,7 +2,6 @@
 
 import random
 import time
-import zlib
 
 from support import certificates, harness
 from support.disks import Disk
@@ -87,9 +86,6 @@ class Deployment:
         if scenario.production:
             # First, so that the scenario's `maxmemory` overrides the file's.
             options[:0] = ["--include", configurations.path_for(scenario.application)]
-        if scenario.workers and zlib.crc32(scenario.name.encode()) % 2:
-            # Half of the scenarios let connections gather, and the others keep all workers in use.
-            options += ["--io-threads-always-active", "no"]
         if scenario.tier:
             options += ["--tier-dir", "tier", "--tier-size", self.tier_size]
         if scenario.aof:

@@ -256,9 +256,7 @@ def node(folder, *options, port=None):
     """A data node, not started."""
     port = port or free_port()
     folder = pathlib.Path(folder) / f"node-{port}"
-    # A test that asks for workers wants its clients to run in parallel, however light their load.
-    spread = ["--io-threads-always-active", "yes"] if "--io-threads" in options else []
-    command = [BINARY, "server", "--port", port, "--dir", folder, "--bind", HOST, *spread, *options]
+    command = [BINARY, "server", "--port", port, "--dir", folder, "--bind", HOST, *options]
     return Process(command, port, folder)
 
 

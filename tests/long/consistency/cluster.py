@@ -81,7 +81,7 @@ class Cluster:
                             "--write-acks", self.settings.acks, *DISKS[self.settings.disk], *form)
         node.command += ["--proxy-port", str(proxy_port)] * self.settings.proxy
         if self.settings.workers:
-            node.command += ["--io-threads", str(self.settings.workers), "--io-threads-always-active", "yes"]
+            node.command += ["--io-threads", str(self.settings.workers)]
         self._house(node)
         self.client_ports.append(proxy_port or node.port)
         self.client_hosts[proxy_port or node.port] = node.host

@@ -176,8 +176,8 @@ settings! {
     io_uring: &'static str = "io-uring", "auto" => row(Choice(&["auto", "yes", "no"])).at_start();
     /// Whether I/O threads also read; in Slotward they always do.
     io_threads_do_reads: bool = "io-threads-do-reads", "yes" => row(Bool).at_start().stored();
-    /// Keep connections spread over all workers under light load, at a cost in CPU time.
-    io_threads_always_active: bool = "io-threads-always-active", "no" => row(Bool).hidden();
+    /// Whether idle I/O threads stay in use; in Slotward they always do.
+    io_threads_always_active: bool = "io-threads-always-active", "no" => row(Bool).hidden().stored();
     /// Minimum number of I/O threads for zero-copy replies.
     min_io_threads_avoid_copy_reply: u32 = "min-io-threads-avoid-copy-reply", "7" =>
         row(Int(0, INT)).stored().hidden();

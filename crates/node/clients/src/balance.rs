@@ -2,55 +2,20 @@
 //!
 //! Each worker and connection measures its load: the microseconds per second that its batches take.
 //! Once a second, busy workers get an order to shed some load. Their connections check that order
-//! after each batch, so no task has to scan the clients. [`gather`](crate::gather) gives its orders
-//! in the same way.
+//! after each batch, so no task has to scan the clients.
 
-use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use slotward_types::Millis;
 
 use crate::stats::Counter;
 
 /// A worker with less load keeps its connections: they hardly wait for each other.
-pub const BUSY_LOAD_MIN: u64 = 600_000;
+const BUSY_LOAD_MIN: u64 = 600_000;
 /// A smaller difference between two workers may be noise.
 const DIFFERENCE_MIN: u64 = 250_000;
 /// The system calls of a batch, which are not measured.
 const BATCH_OVERHEAD_MICROS: u64 = 10;
-/// A batch that takes this long delays the worker's other connections noticeably.
-const SLOW_BATCH_MICROS: u64 = 10_000;
-/// A connection is gathered only after this many batches, so that a short-lived one never is.
-const GATHER_AFTER_BATCHES: u8 = 16;
-
-/// Where a worker's connections belong.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Placement {
-    /// Where they are.
-    Stay,
-    /// On the worker that they were gathered from, if any.
-    Home,
-    /// On this other worker.
-    Join(u16),
-}
-
-impl Placement {
-    fn encode(self) -> u32 {
-        match self {
-            Placement::Stay => 0,
-            Placement::Home => 1,
-            Placement::Join(worker) => u32::from(worker) + 2,
-        }
-    }
-
-    #[inline]
-    fn decode(word: u32) -> Placement {
-        match word {
-            0 => Placement::Stay,
-            1 => Placement::Home,
-            _ => Placement::Join((word - 2) as u16),
-        }
-    }
-}
 
 /// One worker's load, and its order.
 #[derive(Debug, Default)]
@@ -58,8 +23,6 @@ impl Placement {
 pub struct WorkerLoad {
     /// Microseconds since startup.
     total: Counter,
-    slow_batches: Counter,
-    placement: AtomicU32,
     /// The load to shed, and the worker to take it.
     excess: AtomicU64,
     target: AtomicUsize,
@@ -73,10 +36,6 @@ pub struct ConnectionLoad {
     current: u32,
     /// The load in the second before.
     last: u32,
-    /// The batches since the connection was opened or last moved, up to 255.
-    batches: u8,
-    /// The worker that the connection was on before it was gathered.
-    home: Option<u16>,
 }
 
 impl WorkerLoad {
@@ -88,68 +47,32 @@ impl WorkerLoad {
         if connection.second != second {
             let is_next = connection.second.wrapping_add(1) == second;
             let last = if is_next { connection.current } else { 0 };
-            *connection = ConnectionLoad { second, current: 0, last, ..*connection };
+            *connection = ConnectionLoad { second, current: 0, last };
         }
         connection.current =
             connection.current.saturating_add(u32::try_from(micros).unwrap_or(u32::MAX));
-        connection.batches = connection.batches.saturating_add(1);
         self.total.add(micros);
-        if micros >= SLOW_BATCH_MICROS {
-            self.slow_batches.add(1);
-        }
-    }
-
-    pub(super) fn micros(&self) -> u64 {
-        self.total.get()
-    }
-
-    pub(super) fn slow_batches(&self) -> u64 {
-        self.slow_batches.get()
-    }
-
-    pub(super) fn place(&self, placement: Placement) {
-        self.placement.store(placement.encode(), Ordering::Relaxed);
     }
 
     /// Stops sending connections to other workers, until the next order.
     pub fn cancel_orders(&self) {
-        self.place(Placement::Stay);
         self.excess.store(0, Ordering::Relaxed);
     }
 
-    /// The worker that the placement assigns to this connection, if it is another one.
+    /// Whether the worker has an order to shed load.
     #[inline]
-    fn assigned_worker(&self, connection: &ConnectionLoad) -> Option<u16> {
-        match Placement::decode(self.placement.load(Ordering::Relaxed)) {
-            Placement::Stay => None,
-            Placement::Home => connection.home,
-            Placement::Join(worker) => {
-                (connection.batches >= GATHER_AFTER_BATCHES).then_some(worker)
-            }
-        }
+    pub fn may_move(&self) -> bool {
+        self.excess.load(Ordering::Relaxed) > 0
     }
 
-    /// Whether the worker has an order that may concern this connection.
-    #[inline]
-    pub fn may_move(&self, connection: &ConnectionLoad) -> bool {
-        self.excess.load(Ordering::Relaxed) > 0 || self.assigned_worker(connection).is_some()
-    }
-
-    /// The worker to which a connection of this one, `index`, should move, if any. Counts the
-    /// connection as moved.
-    pub fn claim_move(&self, index: usize, connection: &mut ConnectionLoad) -> Option<usize> {
-        if let Some(target) = self.assigned_worker(connection) {
-            let home = connection.home.unwrap_or(index as u16);
-            connection.home = Some(home).filter(|home| *home != target);
-            connection.batches = 0;
-            return Some(target.into());
-        }
+    /// The worker to which a connection of this one should move, if any. Counts the connection as
+    /// moved.
+    pub fn claim_move(&self, connection: &ConnectionLoad) -> Option<usize> {
         let load = u64::from(connection.last);
         // The excess is half the difference. Moving twice as much would only swap the roles.
         let shed =
             |excess: u64| (1..=excess * 3 / 2).contains(&load).then(|| excess.saturating_sub(load));
         self.excess.try_update(Ordering::Acquire, Ordering::Relaxed, shed).ok()?;
-        connection.home = None;
         Some(self.target.load(Ordering::Relaxed))
     }
 }
@@ -197,7 +120,7 @@ mod tests {
             for ((worker, ms), load) in placed.iter_mut().zip(&mut loads) {
                 for _ in 0..*ms {
                     workers[*worker].record(load, second, 1000 - BATCH_OVERHEAD_MICROS);
-                    if let Some(target) = workers[*worker].claim_move(*worker, load) {
+                    if let Some(target) = workers[*worker].claim_move(load) {
                         assert!(second < 5, "the connections must come to rest");
                         *worker = target;
                     }

@@ -10,7 +10,6 @@ pub mod client_buffers;
 pub mod client_eviction;
 pub mod default_client_limit;
 pub mod feeds;
-pub mod gather;
 pub mod held_replies;
 pub mod maintenance;
 pub mod observe;

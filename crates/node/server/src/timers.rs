@@ -19,7 +19,6 @@ use slotward_tasks::Ticker;
 use slotward_types::Millis;
 
 use crate::connections::unauthenticated::Unauthenticated;
-use slotward_clients::gather::Gatherer;
 
 /// The tick interval, at which rates are sampled.
 const TICK_INTERVAL: Duration = Duration::from_millis(100);
@@ -38,7 +37,6 @@ pub(crate) async fn run(worker: Rc<Worker>) {
     let mut ticks = 0u64;
     let mut ticks_without_lease = 0;
     let mut balancer = Balancer::default();
-    let mut gatherer = Gatherer::default();
     let mut ticker = Ticker::new(TICK_INTERVAL);
     worker.node.stats.register_main_thread();
     slotward_tasks::spawn_local(monitor_disk(worker.node.clone()));
@@ -73,10 +71,6 @@ pub(crate) async fn run(worker: Rc<Worker>) {
             if node.role.holds_lease(node.role.load()) { 0 } else { ticks_without_lease + 1 };
         if ticks_without_lease == LEASE_LOST_TICKS {
             node.clients.kill_flagged(mark::MASTER_ONLY);
-        }
-        if node.worker_count() > 1 {
-            let may_gather = !node.live.load().settings.io_threads_always_active;
-            gatherer.give_orders(&node.workers.loads, may_gather, clock::boot_now());
         }
         if ticks.is_multiple_of(10) {
             balancer.give_orders(&node.workers.loads, clock::boot_now());

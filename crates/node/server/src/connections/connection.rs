@@ -365,7 +365,7 @@ async fn request_loop(
         {
             return reason.into();
         }
-        if worker.load().may_move(&conn.load)
+        if worker.load().may_move()
             && conn.is_movable()
             && let Some(destination) = Box::pin(relocation::try_reassign(worker, conn)).await
         {

@@ -31,8 +31,7 @@ pub(super) type Destination = oneshot::Sender<MovedConnection>;
 
 /// Assigns a movable connection to another worker, if it is chosen. It must then [`depart`].
 pub(super) async fn try_reassign(worker: &Worker, conn: &mut Conn) -> Option<Destination> {
-    let mut load = conn.load;
-    let target = worker.load().claim_move(worker.index.into(), &mut load)?;
+    let target = worker.load().claim_move(&conn.load)?;
     let ((ready, is_ready), (destination, arrival)) = (oneshot::channel(), oneshot::channel());
     worker.node.send(
         target,
@@ -48,7 +47,6 @@ pub(super) async fn try_reassign(worker: &Worker, conn: &mut Conn) -> Option<Des
     if !conn.is_movable() || !conn.caller.client.try_set_worker(target as u16) {
         return None;
     }
-    conn.load = load;
     Some(destination)
 }
 
