@@ -20,7 +20,7 @@ use crate::connection::{CloseReason, Conn};
 use crate::output::delay::Point;
 use crate::output::replica_lag;
 use crate::output::replies::Replies;
-use crate::output::writing::{self, REPLY_FLUSH_BYTES, WriteTiming};
+use crate::output::writing::{self, REPLY_FLUSH_BYTES};
 use crate::pipeline::admission::Admission;
 use crate::pipeline::context::{Attempt, ExecutionContext, Flow, Wait};
 use crate::pipeline::parked;
@@ -477,7 +477,7 @@ impl<'b> Batch<'b> {
             self.conn.session.mailbox().drain_into(self.scratch.reply.buffer_mut());
         }
         let replies = Replies::of(&self.scratch.reply);
-        writing::write(self.worker, stream, self.conn, replies, WriteTiming::Immediately).await?;
+        writing::write(self.worker, stream, self.conn, replies).await?;
         self.scratch.reply.truncate(0);
         self.query_replies = None;
         writing::pace(self.worker, stream, self.conn).await
@@ -498,14 +498,7 @@ impl<'b> Batch<'b> {
             && !self.conn.output.awaits_in_sync
         {
             // Clear the pending-reply state as a flush would: a handover does not wait for queries.
-            return writing::write(
-                self.worker,
-                stream,
-                self.conn,
-                Replies::default(),
-                WriteTiming::Immediately,
-            )
-            .await;
+            return writing::write(self.worker, stream, self.conn, Replies::default()).await;
         }
         self.flush().await?;
         self.query_replies = Some(QueryReplies { bytes: 0, since: now });

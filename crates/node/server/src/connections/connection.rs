@@ -34,7 +34,6 @@ use slotward_engine::worker::{Access, PooledScratch, Worker};
 use slotward_resp::{CommandDecoder, Span};
 use slotward_runtime::clock;
 use slotward_runtime::stream::{AcceptedSocket, Peer, Stream, poll_read_vec};
-use slotward_uring::Ring;
 use tokio::io::AsyncReadExt;
 use tokio::time::timeout;
 
@@ -119,9 +118,8 @@ pub(crate) async fn serve(
     worker: Rc<Worker>,
     accepted: (AcceptedSocket, Access),
     limiter: Rc<ConnectionLimiter>,
-    ring: Option<Ring>,
 ) {
-    let run = match open(worker, accepted, limiter, ring).await {
+    let run = match open(worker, accepted, limiter).await {
         Some(connection) => connection.run(),
         None => return,
     };
@@ -133,13 +131,12 @@ async fn open(
     worker: Rc<Worker>,
     (accepted, access): (AcceptedSocket, Access),
     limiter: Rc<ConnectionLimiter>,
-    ring: Option<Ring>,
 ) -> Option<Connection> {
     limiter.acquire(&worker).await;
     let node = &worker.node;
     let peer = accepted.peer();
     node.clients.pending_count.fetch_sub(1, Ordering::Relaxed);
-    let stream = accepted.into_stream(ring.as_ref());
+    let stream = accepted.into_stream();
     let stream = stream
         .inspect_err(|error| tracing::warn!(%error, ?peer, "cannot serve a connection"))
         .ok()?;
@@ -216,8 +213,7 @@ impl Connection {
             Exit::Closed(end) => end,
             Exit::Evicted => CloseReason::Closed,
             Exit::Moved(destination) => {
-                return relocation::depart(&worker, (stream, input.buffer), conn, destination)
-                    .await;
+                return relocation::depart(&worker, (stream, input.buffer), conn, destination);
             }
         };
         if conn.output.buffer.is_some() && end != CloseReason::Dropped {
@@ -280,25 +276,12 @@ fn certificate_account(node: &Node, stream: &Stream) -> Option<Arc<Account>> {
     account
 }
 
-/// Hands the connection over for use as an inter-node link, such as replication. Links do not use
-/// `io_uring`.
-async fn hand_over(mut detached: DetachedConnection, takeover: TakeoverFn) {
-    let node = detached.worker.node.clone();
-    let client = detached.client.clone();
-    // The socket is closed if it cannot be registered with the runtime.
-    client.detach_socket();
-    match detached.stream.leave_ring(&mut detached.unread).await {
-        Ok(stream) => {
-            client.set_socket(stream.as_raw_fd());
-            let detached = Rc::new(DetachedConnection { stream, ..detached });
-            takeover(detached.clone()).await;
-            unregister(&node, &client);
-        }
-        Err(error) => {
-            tracing::warn!(client = client.id, %error, "cannot serve a link");
-            unregister(&node, &client);
-        }
-    }
+/// Hands the connection over for use as an inter-node link, such as replication.
+async fn hand_over(detached: DetachedConnection, takeover: TakeoverFn) {
+    // Keeps the socket open until the client is unregistered.
+    let detached = Rc::new(detached);
+    takeover(detached.clone()).await;
+    unregister(&detached.worker.node, &detached.client);
 }
 
 /// Unregisters the client. Call before closing the socket, since its descriptor may be reused
