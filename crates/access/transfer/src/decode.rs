@@ -36,9 +36,13 @@ pub(crate) fn decode(line: &[u8]) -> Parsed<Option<Record>> {
         return Err((*advice).to_owned());
     }
     let text = str::from_utf8(line).map_err(|_| "the text is not UTF-8")?;
-    let mut object: Object<'_> = serde_json::from_str(text).map_err(|error| match error.is_eof() {
-        true => "the line ends inside its JSON object: the file is truncated, or not one object per line".to_owned(),
-        false => format!("invalid JSON at column {}: {}", error.column(), cause(&error)),
+    let mut object: Object<'_> = serde_json::from_str(text).map_err(|error| {
+        if error.is_eof() {
+            "the line ends inside its JSON object: the file is truncated, or not one object per line"
+                .to_owned()
+        } else {
+            format!("invalid JSON at column {}: {}", error.column(), cause(&error))
+        }
     })?;
     let key = object.required("key", bytes)?;
     let expiry = match (
@@ -56,9 +60,10 @@ pub(crate) fn decode(line: &[u8]) -> Parsed<Option<Record>> {
 fn content(object: &mut Object<'_>) -> Parsed<Content> {
     let type_name: String = object.required("type", parse)?;
     if let Some(payload) = object.optional("dump", base64)? {
-        return match has_valid_checksum(&payload) {
-            true => Ok(Content::Dump { type_name, payload }),
-            false => Err("dump: wrong checksum".to_owned()),
+        return if has_valid_checksum(&payload) {
+            Ok(Content::Dump { type_name, payload })
+        } else {
+            Err("dump: wrong checksum".to_owned())
         };
     }
     Ok(Content::Plain(match type_name.to_ascii_lowercase().as_str() {

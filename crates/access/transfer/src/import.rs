@@ -248,9 +248,10 @@ impl Importer {
                 Value::Error(text) => {
                     self.counts.unconfirmed +=
                         u64::from(ErrorCode::of(&text) == ErrorCode::Unconfirmed);
-                    let advice = match KnownError::BadPayload.matches(&text) {
-                        true => ": the server does not support this type or value",
-                        false => "",
+                    let advice = if KnownError::BadPayload.matches(&text) {
+                        ": the server does not support this type or value"
+                    } else {
+                        ""
                     };
                     outcome = outcome.and(Err(Error::Line(number, text + advice)));
                 }

@@ -76,9 +76,10 @@ impl Scan {
             })]
             .into());
         }
-        Ok(match *slots == SlotRanges::full() {
-            true => [scan(Method::Unchecked(None))].into(),
-            false => slots.slots().map(|slot| scan(Method::Unchecked(Some(slot)))).collect(),
+        Ok(if *slots == SlotRanges::full() {
+            [scan(Method::Unchecked(None))].into()
+        } else {
+            slots.slots().map(|slot| scan(Method::Unchecked(Some(slot)))).collect()
         })
     }
 

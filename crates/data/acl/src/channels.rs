@@ -32,9 +32,8 @@ impl ChannelRules {
     pub(crate) fn allows(&self, channel: &[u8], is_pattern: bool) -> bool {
         match self {
             ChannelRules::All => true,
-            ChannelRules::Some(patterns) => patterns.iter().any(|pattern| match is_pattern {
-                true => pattern.text() == channel,
-                false => pattern.matches(channel),
+            ChannelRules::Some(patterns) => patterns.iter().any(|pattern| {
+                if is_pattern { pattern.text() == channel } else { pattern.matches(channel) }
             }),
         }
     }

@@ -252,9 +252,10 @@ fn take_expirations_slow(db: &mut Db<'_>, lazy: bool) -> Vec<Expiration> {
         let family = Family::of(expired.kind);
         let head = [family.remove_command, &expired.key];
         let fields = expired.fields.iter().map(|field| &**field);
-        let command = match expired.fields.is_empty() {
-            true => [delete_command(lazy), &expired.key].into_iter().collect(),
-            false => head.into_iter().chain(fields).collect(),
+        let command = if expired.fields.is_empty() {
+            [delete_command(lazy), &expired.key].into_iter().collect()
+        } else {
+            head.into_iter().chain(fields).collect()
         };
         let events = &family.expired_events[..=usize::from(expired.key_deleted)];
         Expiration {

@@ -439,9 +439,10 @@ fn redact_line(line: &str, words: &[String]) -> String {
         }
         Some(_) => 0,
     };
-    match public_len < values.len() {
-        true => format!("{} (hidden)", words[..=public_len].join(" ")),
-        false => line.to_owned(),
+    if public_len < values.len() {
+        format!("{} (hidden)", words[..=public_len].join(" "))
+    } else {
+        line.to_owned()
     }
 }
 

@@ -158,9 +158,12 @@ impl Config {
                 std::iter::once(&row.name).chain(row.aliases).map(move |name| (*name, row))
             })
             .filter(|(name, row)| {
-                patterns.iter().map(AsRef::as_ref).any(|pattern| match row.hidden {
-                    true => pattern.eq_ignore_ascii_case(name.as_bytes()),
-                    false => glob_match_nocase(pattern, name.as_bytes()),
+                patterns.iter().map(AsRef::as_ref).any(|pattern| {
+                    if row.hidden {
+                        pattern.eq_ignore_ascii_case(name.as_bytes())
+                    } else {
+                        glob_match_nocase(pattern, name.as_bytes())
+                    }
                 })
             })
             .map(|(name, row)| (name, row.value(&self.settings)))
@@ -369,9 +372,10 @@ pub(crate) fn set_error(name: &str, cause: BadValue) -> SetError {
 
 /// Converts a single-string value to arguments.
 pub(crate) fn split_value(kind: Kind, text: &str) -> Vec<String> {
-    let words: Vec<String> = match kind.is_multi_word() {
-        true => text.split_ascii_whitespace().map(str::to_owned).collect(),
-        false => vec![text.to_owned()],
+    let words: Vec<String> = if kind.is_multi_word() {
+        text.split_ascii_whitespace().map(str::to_owned).collect()
+    } else {
+        vec![text.to_owned()]
     };
     if words.is_empty() { vec![String::new()] } else { words }
 }

@@ -141,10 +141,8 @@ impl Sampler {
     }
 
     fn plan(&mut self, keyspace: &Keyspace, now: UnixMillis) {
-        self.planned_keys = match self.volatile_only {
-            true => keyspace.total_volatile_keys(),
-            false => keyspace.total_keys(),
-        };
+        self.planned_keys =
+            if self.volatile_only { keyspace.total_volatile_keys() } else { keyspace.total_keys() };
         self.plan_reuses = (self.planned_keys / KEYS_PER_PLAN_REUSE).min(PLAN_REUSES_MAX);
         let skew = keyspace.skew(now);
         if Arc::ptr_eq(&skew, &self.skew) {
@@ -162,9 +160,10 @@ impl Sampler {
         self.heavy_step = ((heavy as f64 * GOLDEN_FRACTION) as u64..)
             .find(|step| *step > 0 && gcd(*step, heavy.max(1)) == 1)
             .expect("there is a coprime number");
-        self.heavy_due = match is_first_plan {
-            true => self.heavy_per_slot * f64::from(self.lap) / f64::from(u32::MAX),
-            false => self.heavy_due.min(self.heavy_per_slot),
+        self.heavy_due = if is_first_plan {
+            self.heavy_per_slot * f64::from(self.lap) / f64::from(u32::MAX)
+        } else {
+            self.heavy_due.min(self.heavy_per_slot)
         };
         self.heavy_position %= heavy.max(1);
         self.skew = skew;

@@ -206,9 +206,10 @@ impl<'l, R: Read> Reader<'l, R> {
                     if !modules::skip_aux(input)? {
                         continue;
                     }
-                    return match self.skips_modules {
-                        true => Ok(Event::SkippedModuleData(module)),
-                        false => Err(RdbError::ModuleData(module)),
+                    return if self.skips_modules {
+                        Ok(Event::SkippedModuleData(module))
+                    } else {
+                        Err(RdbError::ModuleData(module))
                     };
                 }
                 op::END => {

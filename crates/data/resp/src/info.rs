@@ -19,9 +19,12 @@ pub fn subfield<'v>(value: &'v str, name: &str) -> Option<&'v str> {
 /// Makes a user's text a part of a field's name. Bytes that could end the name or the line become
 /// `%XX`, as in a URL.
 pub fn escape_name(name: &[u8]) -> String {
-    let escape = |byte: &u8| match byte.is_ascii_graphic() && !b"%:,=#".contains(byte) {
-        true => char::from(*byte).to_string(),
-        false => format!("%{byte:02X}"),
+    let escape = |byte: &u8| {
+        if byte.is_ascii_graphic() && !b"%:,=#".contains(byte) {
+            char::from(*byte).to_string()
+        } else {
+            format!("%{byte:02X}")
+        }
     };
     name.iter().map(escape).collect()
 }

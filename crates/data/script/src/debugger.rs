@@ -216,9 +216,10 @@ impl Debugger {
                     let line = line.unsigned_abs() as usize;
                     let before = self.breakpoints.len();
                     self.breakpoints.retain(|other| *other != line);
-                    self.log(match self.breakpoints.len() < before {
-                        true => "Breakpoint removed.",
-                        false => "No breakpoint in the specified line.",
+                    self.log(if self.breakpoints.len() < before {
+                        "Breakpoint removed."
+                    } else {
+                        "No breakpoint in the specified line."
                     });
                 }
             }
@@ -366,9 +367,10 @@ unsafe fn trace(state: *mut lua_State, debugger: &mut Debugger) {
         let mut level = 0;
         while ffi::lua_getstack(state, level, &raw mut frame) != 0 {
             if find_frame(state, level, &mut frame) {
-                let name = match frame.name.is_null() {
-                    true => "top level".into(),
-                    false => CStr::from_ptr(frame.name).to_string_lossy(),
+                let name = if frame.name.is_null() {
+                    "top level".into()
+                } else {
+                    CStr::from_ptr(frame.name).to_string_lossy()
                 };
                 debugger.log(format!("{} {name}:", if level == 0 { "In" } else { "From" }));
                 debugger.log_source_line(frame.currentline as usize);

@@ -124,12 +124,11 @@ impl Script {
     /// # Errors
     /// Returns the error message for the client if the shebang has an unknown engine or flag.
     pub fn new(text: &[u8], keys_of: KeyPositionsFn<'_>) -> Result<Script, String> {
-        let (flags, code_offset) = match text.starts_with(b"#!") {
-            true => {
-                let (flags, code_offset) = parse_shebang(text)?;
-                (Some(flags), code_offset)
-            }
-            false => (None, 0),
+        let (flags, code_offset) = if text.starts_with(b"#!") {
+            let (flags, code_offset) = parse_shebang(text)?;
+            (Some(flags), code_offset)
+        } else {
+            (None, 0)
         };
         Ok(Script {
             sha: Sha::of(text),

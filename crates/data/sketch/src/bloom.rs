@@ -123,9 +123,10 @@ impl Layer {
         // small.
         let inverse = u128::from(u64::MAX / bits);
         (0..self.hashes).map(move |index| {
-            let sum = match hash.is_valkey {
-                true => valkey::nth_hash(hash, index),
-                false => hash.start.wrapping_add(u64::from(index).wrapping_mul(hash.step)),
+            let sum = if hash.is_valkey {
+                valkey::nth_hash(hash, index)
+            } else {
+                hash.start.wrapping_add(u64::from(index).wrapping_mul(hash.step))
             };
             let rest = sum - ((u128::from(sum) * inverse) >> 64) as u64 * bits;
             let bit = rest.min(rest.wrapping_sub(bits));

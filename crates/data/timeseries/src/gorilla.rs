@@ -126,10 +126,8 @@ impl Gorilla {
             let window = 64 - window_leading - window_trailing;
             let fits = leading >= window_leading && trailing >= window_trailing;
             // A new window costs 11 extra bits, but may still encode shorter.
-            let (reuses_window, value_bits) = match fits && 11 + length > window {
-                true => (true, window),
-                false => (false, 11 + length),
-            };
+            let (reuses_window, value_bits) =
+                if fits && 11 + length > window { (true, window) } else { (false, 11 + length) };
             if time_bits + 2 + value_bits > free_bits {
                 return false;
             }
@@ -484,9 +482,10 @@ impl Iterator for Reader<'_> {
     #[inline]
     fn next(&mut self) -> Option<Sample> {
         self.remaining = self.remaining.checked_sub(1)?;
-        Some(match std::mem::take(&mut self.is_first) {
-            true => Sample { time: self.time, value: f64::from_bits(self.value) },
-            false => self.read(),
+        Some(if std::mem::take(&mut self.is_first) {
+            Sample { time: self.time, value: f64::from_bits(self.value) }
+        } else {
+            self.read()
         })
     }
 

@@ -26,9 +26,12 @@ fn targets(file: &SourceFile) -> Vec<String> {
     let links = file.text.split("](").skip(1).filter_map(|rest| rest.split(')').next());
     links
         .filter(|link| !link.contains("://") && !link.contains(' '))
-        .map(|link| match link.starts_with('#') {
-            true => format!("{}{link}", file.path),
-            false => Path::new(&file.path).with_file_name(link).display().to_string(),
+        .map(|link| {
+            if link.starts_with('#') {
+                format!("{}{link}", file.path)
+            } else {
+                Path::new(&file.path).with_file_name(link).display().to_string()
+            }
         })
         .collect()
 }

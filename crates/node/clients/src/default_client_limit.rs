@@ -126,9 +126,10 @@ impl Holder {
             Some(unsent) => {
                 let received = client.bytes_out.get().wrapping_sub(unsent);
                 let transferred = received.wrapping_add(client.bytes_in.get());
-                match client.buffers.idle_time(transferred, clock::boot_now()) >= STUCK_AFTER {
-                    true => Pace::Stuck,
-                    false => Pace::Behind,
+                if client.buffers.idle_time(transferred, clock::boot_now()) >= STUCK_AFTER {
+                    Pace::Stuck
+                } else {
+                    Pace::Behind
                 }
             }
         };

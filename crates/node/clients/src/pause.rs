@@ -163,9 +163,10 @@ impl Pause {
 
     /// Pauses or resumes writes for a switch between regions. Call inside the worker barrier.
     pub fn set_switching(&self, is_switching: bool) {
-        match is_switching {
-            true => self.state.fetch_or(SWITCHING_BIT, Ordering::AcqRel),
-            false => self.state.fetch_and(!SWITCHING_BIT, Ordering::AcqRel),
+        if is_switching {
+            self.state.fetch_or(SWITCHING_BIT, Ordering::AcqRel)
+        } else {
+            self.state.fetch_and(!SWITCHING_BIT, Ordering::AcqRel)
         };
         self.changed.notify_waiters();
     }

@@ -250,9 +250,10 @@ impl Connection<'_> {
                 refusals::clear(Link::PubSub, self.address);
             }
         }
-        match state.denial.is_some() && state.unanswered.is_empty() {
-            true => Err(io::ErrorKind::PermissionDenied.into()),
-            false => Ok(()),
+        if state.denial.is_some() && state.unanswered.is_empty() {
+            Err(io::ErrorKind::PermissionDenied.into())
+        } else {
+            Ok(())
         }
     }
 }

@@ -128,9 +128,12 @@ pub async fn propagate_edits(node: &Arc<Node>) {
         );
     }
     // The node's users include the edits, so proposing them as they are is enough.
-    let unchanged = |_: &mut Draft<'_>| match follows_users(node) {
-        true => Err(CmdError::text("ERR this region follows the users of another")),
-        false => Ok(()),
+    let unchanged = |_: &mut Draft<'_>| {
+        if follows_users(node) {
+            Err(CmdError::text("ERR this region follows the users of another"))
+        } else {
+            Ok(())
+        }
     };
     let author = || (0, "a changed configuration".to_owned());
     while change_as(node, author(), false, unchanged).await.is_err() {

@@ -90,9 +90,10 @@ impl StreamPacer {
     ) -> StreamPacer {
         let end = node.replication.offset();
         let limits = node.live.load().pacer_limits();
-        let pacer = match is_full_sync {
-            true => Pacer::after_full_sync(position, end, &limits),
-            false => Pacer::new(position, end),
+        let pacer = if is_full_sync {
+            Pacer::after_full_sync(position, end, &limits)
+        } else {
+            Pacer::new(position, end)
         };
         replica.write_limit.record_progress();
         let stream_pacer = StreamPacer { node, replica, pacer, limits };

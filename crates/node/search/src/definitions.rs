@@ -204,9 +204,10 @@ async fn remove_index(call: &mut NodeCall<'_>, with_documents: bool) -> CommandR
         node.regions.gate().check_writable()?;
         check_prefixes().and_then(|()| node.search.change(&removal).map_err(command_error))
     };
-    match call.locked.is_some() {
-        true => remove()?,
-        false => node.barrier.run(remove).await?,
+    if call.locked.is_some() {
+        remove()?
+    } else {
+        node.barrier.run(remove).await?
     }
     call.effects.add_changes(1);
     // Document deletions were already propagated individually.

@@ -158,9 +158,12 @@ impl ReplyRows {
             Some(fields) => fields,
             None => load_fields(call, &self.index, locator, self.dialect).await?,
         };
-        let value = |text: Vec<u8>| match self.format.is_expanded {
-            true => Value::Matches(Matches { first: Value::Null, json: text.into() }.into()),
-            false => Value::text(text),
+        let value = |text: Vec<u8>| {
+            if self.format.is_expanded {
+                Value::Matches(Matches { first: Value::Null, json: text.into() }.into())
+            } else {
+                Value::text(text)
+            }
         };
         Some(fields.into_iter().map(|(name, text)| (Arc::from(name), value(text))).collect())
     }

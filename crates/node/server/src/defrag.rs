@@ -55,9 +55,10 @@ fn run(node: &Node) {
     loop {
         let live = node.live.load_full();
         let is_busy = std::mem::replace(&mut changes, node.stats.changes()) != changes;
-        let interval = match limits_resident(&live) {
-            true => Some(if is_busy { BUSY_INTERVAL } else { IDLE_INTERVAL }),
-            false => live.settings.activedefrag.then_some(MEASURE_INTERVAL),
+        let interval = if limits_resident(&live) {
+            Some(if is_busy { BUSY_INTERVAL } else { IDLE_INTERVAL })
+        } else {
+            live.settings.activedefrag.then_some(MEASURE_INTERVAL)
         };
         let has_new_settings = node.housekeeping.defrag.wakeup.wait(interval);
         let live = node.live.load_full();

@@ -172,9 +172,10 @@ impl Spool {
 
     /// Like [`Spool::give_way`], for chunks that are useless unless all are there.
     pub fn ensure_whole(&mut self) -> io::Result<()> {
-        match self.give_way() {
-            true => Err(io::Error::other("the node's own files need the room in dir")),
-            false => Ok(()),
+        if self.give_way() {
+            Err(io::Error::other("the node's own files need the room in dir"))
+        } else {
+            Ok(())
         }
     }
 

@@ -142,9 +142,10 @@ impl Estimate {
         self.is_exhausted = movable_bytes <= scarce_bytes
             && now - *self.scarce_since.get_or_insert(now) >= time_min;
         let is_sparse = lap.values * KEYS_PER_VALUE_MAX <= lap.keys;
-        self.rare_value_bytes = match is_sparse || !self.is_cache {
-            true => 0,
-            false => (share(MOVABLE_PERCENT_MIN) as f64 / scale) as u64,
+        self.rare_value_bytes = if is_sparse || !self.is_cache {
+            0
+        } else {
+            (share(MOVABLE_PERCENT_MIN) as f64 / scale) as u64
         };
     }
 

@@ -149,9 +149,10 @@ impl Offloader<'_> {
         self.estimate.update(&std::mem::take(&mut self.lap), totals, Instant::now());
         self.status.on_verdict();
         let pause = std::mem::take(&mut self.lap_time) * IDLE_DUTY_DIVISOR;
-        let is_idle = match self.estimate.is_exhausted {
-            true => self.estimate.surplus_bytes == 0,
-            false => self.estimate.wanted_bytes(&self.lap, used, maxmemory) == 0,
+        let is_idle = if self.estimate.is_exhausted {
+            self.estimate.surplus_bytes == 0
+        } else {
+            self.estimate.wanted_bytes(&self.lap, used, maxmemory) == 0
         };
         is_idle.then(|| pause.clamp(IDLE_INTERVAL, IDLE_INTERVAL_MAX))
     }

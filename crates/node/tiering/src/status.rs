@@ -153,9 +153,10 @@ impl<'n> StatusMonitor<'n> {
         let lacks_memory = estimate.is_exhausted && !estimate.is_cache;
         tier.store.set_memory_bytes(if lacks_memory { 0 } else { live.maxmemory });
         let is_retained = self.is_store_full && self.retained_since.is_some();
-        let spares_offloaded = match self.is_full() {
-            true => is_retained && estimate.surplus_bytes > 0,
-            false => estimate.spares_offloaded,
+        let spares_offloaded = if self.is_full() {
+            is_retained && estimate.surplus_bytes > 0
+        } else {
+            estimate.spares_offloaded
         };
         tier.spares_offloaded.store(spares_offloaded, Ordering::Relaxed);
         tier.rare_value_bytes.store(estimate.rare_value_bytes, Ordering::Relaxed);

@@ -60,9 +60,10 @@ pub async fn serve<S: Site>(site: Arc<S>, listener: TcpListener) {
     loop {
         match listener.accept().await {
             Ok((stream, peer)) => {
-                connections.make_room(match DescriptorReserve::has_headroom(&stream) {
-                    true => CONNECTIONS_MAX,
-                    false => CONNECTIONS_MAX_WITHOUT_HEADROOM,
+                connections.make_room(if DescriptorReserve::has_headroom(&stream) {
+                    CONNECTIONS_MAX
+                } else {
+                    CONNECTIONS_MAX_WITHOUT_HEADROOM
                 });
                 let is_streaming = Arc::default();
                 let task = tokio::spawn(connection(

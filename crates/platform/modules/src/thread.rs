@@ -98,9 +98,10 @@ pub(crate) fn run_on<R>(
     let job = unsafe { std::mem::transmute::<&mut dyn FnMut(), *mut dyn FnMut()>(job) };
     let ended = thread.ended.lock();
     thread.jobs.send(Job(job)).expect("the module's thread runs");
-    match may_deadlock {
-        true => thread.wait_watchfully(&ended),
-        false => ended.recv().expect("the module's thread runs"),
+    if may_deadlock {
+        thread.wait_watchfully(&ended)
+    } else {
+        ended.recv().expect("the module's thread runs")
     }
     let (result, allocated_bytes) = outcome.expect("the job has run");
     memory::add(allocated_bytes);

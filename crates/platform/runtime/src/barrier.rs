@@ -172,9 +172,10 @@ impl Barrier {
             let attempt = {
                 // Released while waiting, so that multi-slot operations can proceed.
                 let _exclusive = self.multi_slot_lock.write().await;
-                match self.has_long_guards() {
-                    true => Attempt::Ran(None),
-                    false => self.attempt(window, &mut action),
+                if self.has_long_guards() {
+                    Attempt::Ran(None)
+                } else {
+                    self.attempt(window, &mut action)
                 }
             };
             match attempt {

@@ -52,9 +52,10 @@ pub(crate) fn authorities(path: &Path) -> Result<Vec<Vec<u8>>, String> {
             found.push(bytes);
         }
     }
-    match found.is_empty() {
-        true => Err(format!("{} holds no certificate", path.display())),
-        false => Ok(found),
+    if found.is_empty() {
+        Err(format!("{} holds no certificate", path.display()))
+    } else {
+        Ok(found)
     }
 }
 
@@ -91,9 +92,10 @@ pub(crate) fn authorities_in_dir(path: &Path) -> Result<Vec<Vec<u8>>, String> {
             found.push(certificate);
         }
     }
-    match found.is_empty() {
-        true => Err(format!("no file in {} holds a certificate", path.display())),
-        false => Ok(found),
+    if found.is_empty() {
+        Err(format!("no file in {} holds a certificate", path.display()))
+    } else {
+        Ok(found)
     }
 }
 

@@ -78,9 +78,12 @@ pub fn balance(
     let share = |owner: &Owner| total * owner.weight / total_weight;
     let surplus = owners.iter().map(|owner| owner.load(loads) - share(owner)).collect();
     let mut balancer = Balancer { owners, loads, surplus, moved: BTreeMap::new() };
-    let is_balanced = |(owner, surplus): (&Owner, &f64)| match owner.weight > 0.0 {
-        true => surplus.abs() <= tolerance * share(owner),
-        false => owner.slots.is_empty(),
+    let is_balanced = |(owner, surplus): (&Owner, &f64)| {
+        if owner.weight > 0.0 {
+            surplus.abs() <= tolerance * share(owner)
+        } else {
+            owner.slots.is_empty()
+        }
     };
     if !balancer.owners.iter().zip(&balancer.surplus).all(is_balanced) {
         balancer.run()?;

@@ -152,9 +152,10 @@ impl Peers {
         }
         liveness.down = down;
         let channel = if down { "+sdown" } else { "-sdown" };
-        let (kind, text) = match down {
-            true => (EventKind::Silent, format!("sentinel {} is unreachable", member.resp)),
-            false => (EventKind::Heard, format!("sentinel {} is reachable again", member.resp)),
+        let (kind, text) = if down {
+            (EventKind::Silent, format!("sentinel {} is unreachable", member.resp))
+        } else {
+            (EventKind::Heard, format!("sentinel {} is reachable again", member.resp))
         };
         control.record(ClusterEvent::new(kind, text).with_address(&member.resp));
         publish(control, view, channel, id, member);

@@ -49,11 +49,12 @@ fn check(http: &Http, view: &SentinelView, needs_redundancy: bool) -> Result<(),
         http.startup.was_redundant.store(true, Ordering::Relaxed);
     }
     // The leader is exempt, so that clients always find a sentinel.
-    match !needs_redundancy
+    if !needs_redundancy
         || view.group.is_leader
         || http.startup.was_redundant.load(Ordering::Relaxed)
     {
-        true => Ok(()),
-        false => Err("the group cannot lose another sentinel"),
+        Ok(())
+    } else {
+        Err("the group cannot lose another sentinel")
     }
 }

@@ -395,10 +395,7 @@ fn publish(call: &mut Call<'_>) -> HandlerResult {
 
 /// A subscriber would keep a connection that is reserved for administration.
 fn check_not_reserved(call: &Call<'_>) -> HandlerResult {
-    match call.session.is_reserved {
-        true => Err("ERR max number of clients reached".into()),
-        false => Ok(()),
-    }
+    if call.session.is_reserved { Err("ERR max number of clients reached".into()) } else { Ok(()) }
 }
 
 fn subscribe(call: &mut Call<'_>) -> HandlerResult {

@@ -136,9 +136,10 @@ pub(super) fn write_config(server: &Server) -> HandlerResult {
             acl_file_saved = write_acl_file(&settings, &users);
         }
         // Without a declaration of `default` that overrides it, the setting must stay.
-        let is_overridden = match settings.aclfile.is_empty() {
-            true => local_users.get(DEFAULT_USER).is_some(),
-            false => has_new_passwords && acl_file_saved.is_ok(),
+        let is_overridden = if settings.aclfile.is_empty() {
+            local_users.get(DEFAULT_USER).is_some()
+        } else {
+            has_new_passwords && acl_file_saved.is_ok()
         };
         let is_revoked = is_overridden
             && !settings.requirepass.is_empty()

@@ -77,9 +77,12 @@ pub(super) const NO_GOOD_MASTER: &str =
 
 /// `SENTINEL FAILOVER` for a watched group.
 pub(super) fn failover(call: &mut Call<'_>, name: &str, is_coordinated: bool) -> HandlerResult {
-    let result = call.server.watched.with(|state| match is_coordinated {
-        true => state.monitor.fail_over_coordinated(now(), name),
-        false => state.monitor.fail_over(now(), name),
+    let result = call.server.watched.with(|state| {
+        if is_coordinated {
+            state.monitor.fail_over_coordinated(now(), name)
+        } else {
+            state.monitor.fail_over(now(), name)
+        }
     });
     result.map_err(|error| match error {
         FailoverRefused::Unknown => "ERR No such master with that name",

@@ -227,13 +227,14 @@ impl Rotation<'_> {
             self.save_files(node, &mut self.access.connect(node)?);
         }
         self.wait_for_enforcement()?;
-        self.progress.finish(&match is_first {
-            true => format!("'{}' needs the password from now on.", self.name),
-            false => format!(
+        self.progress.finish(&if is_first {
+            format!("'{}' needs the password from now on.", self.name)
+        } else {
+            format!(
                 "'{}' may log in with the old password and the new one. When all clients have the \
-                 new one, revoke the others by repeating this command with --end-old.",
+             new one, revoke the others by repeating this command with --end-old.",
                 self.name
-            ),
+            )
         });
         Ok(())
     }

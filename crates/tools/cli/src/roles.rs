@@ -158,9 +158,10 @@ fn announced(
 }
 
 fn address(setting: &slotward_config::SentinelAddress) -> slotward_sentinel::SentinelAddress {
-    let host = match setting.host.contains(':') {
-        true => format!("[{}]", setting.host),
-        false => setting.host.clone(),
+    let host = if setting.host.contains(':') {
+        format!("[{}]", setting.host)
+    } else {
+        setting.host.clone()
     };
     slotward_sentinel::SentinelAddress { host, port: setting.port, grpc_port: setting.grpc_port }
 }

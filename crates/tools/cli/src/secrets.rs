@@ -105,9 +105,10 @@ fn redact(arguments: &[OsString]) -> Option<Vec<OsString>> {
         };
         let end = option.find(|c: char| c == '=' || c.is_ascii_whitespace());
         let (name, value) = option.split_at(end.unwrap_or(option.len()));
-        let is_secret = match server_mode {
-            true => slotward_config::find(name).is_some_and(|row| row.secret),
-            false => ["pass", "password", "sentinel-pass", "new-pass"].contains(&name),
+        let is_secret = if server_mode {
+            slotward_config::find(name).is_some_and(|row| row.secret)
+        } else {
+            ["pass", "password", "sentinel-pass", "new-pass"].contains(&name)
         };
         secrets_left = match (is_secret, server_mode) {
             (false, _) => 0,

@@ -59,9 +59,10 @@ impl Scope {
     where
         K: Resource<DynamicType = ApiResource, Scope = DynamicResourceScope>,
     {
-        match self.all_namespaces {
-            true => Api::all_with(self.client.clone(), &kind.resource()),
-            false => Api::default_namespaced_with(self.client.clone(), &kind.resource()),
+        if self.all_namespaces {
+            Api::all_with(self.client.clone(), &kind.resource())
+        } else {
+            Api::default_namespaced_with(self.client.clone(), &kind.resource())
         }
     }
 }

@@ -49,9 +49,10 @@ fn check_no_rules(info: &Value) -> Result<(), ApiError> {
         Some("rules") => ![Value::Map(Vec::new()), Value::Array(Vec::new())].contains(value),
         _ => false,
     };
-    match pairs(info).into_iter().any(is_link) {
-        true => Err(unchanged("A series with compaction rules must stay in its slot.")),
-        false => Ok(()),
+    if pairs(info).into_iter().any(is_link) {
+        Err(unchanged("A series with compaction rules must stay in its slot."))
+    } else {
+        Ok(())
     }
 }
 

@@ -229,9 +229,10 @@ impl ValueReader<'_> {
                 let Some([next, items]) = result.as_array() else {
                     return Err(ApiError::Node("unexpected reply".to_owned()));
                 };
-                let value = match is_hash {
-                    true => self.fields(items).await?,
-                    false => items.as_array().unwrap_or_default().iter().map(reply).collect(),
+                let value = if is_hash {
+                    self.fields(items).await?
+                } else {
+                    items.as_array().unwrap_or_default().iter().map(reply).collect()
                 };
                 let next = next.as_str().filter(|next| *next != "0").map(str::to_owned);
                 Ok(ValuePage { value, next })

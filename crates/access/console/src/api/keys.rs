@@ -179,9 +179,10 @@ pub(super) async fn page(ctx: &RequestContext<'_>) -> Result<Response, ApiError>
             Ok(None) => break,
             Ok(Some(batch)) => {
                 scanned += scan_count.max(batch.keys.len() as u64);
-                match with_sizes {
-                    true => keys.extend(describe(client, &batch.node, &batch.keys, true).await?),
-                    false => keys.extend(batch.keys.iter().map(|key| json!({"name": bytes(key)}))),
+                if with_sizes {
+                    keys.extend(describe(client, &batch.node, &batch.keys, true).await?)
+                } else {
+                    keys.extend(batch.keys.iter().map(|key| json!({"name": bytes(key)})))
                 }
                 cursor = batch.next;
             }

@@ -178,9 +178,10 @@ impl RequestContext<'_> {
     }
 
     fn require_writable(&self) -> Result<(), ApiError> {
-        match self.client.session.is_read_only() {
-            true => Err(ApiError::ReadOnly("this session is read-only".to_owned())),
-            false => Ok(()),
+        if self.client.session.is_read_only() {
+            Err(ApiError::ReadOnly("this session is read-only".to_owned()))
+        } else {
+            Ok(())
         }
     }
 

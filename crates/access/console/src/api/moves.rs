@@ -125,9 +125,10 @@ async fn fail_over(
         ));
     }
     if !is_confirmed {
-        let consequence = match is_forced {
-            false => "The handover is coordinated, so nothing is lost; clients pause briefly.",
-            true => "Its master is not consulted: unreplicated writes may be lost.",
+        let consequence = if !is_forced {
+            "The handover is coordinated, so nothing is lost; clients pause briefly."
+        } else {
+            "Its master is not consulted: unreplicated writes may be lost."
         };
         let description = format!("{} takes over from its master. {consequence}", node.address);
         return Ok(json_response(&json!({"what": description})));

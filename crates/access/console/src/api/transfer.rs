@@ -13,9 +13,10 @@ use crate::user_client::UserClient;
 /// Streams the lines of an export as events. Only a complete export ends with `done`.
 pub(super) async fn export(ctx: &RequestContext<'_>) -> Result<Response, ApiError> {
     let KeyFilter { pattern, kind, .. } = KeyFilter::from_body(&ctx.body)?;
-    let selection = match ctx.body["key"].is_null() {
-        true => Selection::Matching { pattern: pattern.unwrap_or(b"*".to_vec()), type_name: kind },
-        false => Selection::Key(ctx.bytes("key")?),
+    let selection = if ctx.body["key"].is_null() {
+        Selection::Matching { pattern: pattern.unwrap_or(b"*".to_vec()), type_name: kind }
+    } else {
+        Selection::Key(ctx.bytes("key")?)
     };
     // One key is no more than the page already shows.
     let may_be_plain = matches!(selection, Selection::Key(_)) || ctx.body["allowPlaintext"] == true;

@@ -99,9 +99,10 @@ async fn store(ctx: &RequestContext<'_>) -> Result<u64, ApiError> {
         (None, true) => return Err(conflict("A key with this name already exists")),
         (Some(_), false) => return Err(conflict("The key has expired or was deleted")),
         (Some(shown), true) => {
-            let actual = match is_json {
-                true => Preview::read(client, &[b"JSON.GET", key]).await?.digest,
-                false => string_digest(client, key).await?,
+            let actual = if is_json {
+                Preview::read(client, &[b"JSON.GET", key]).await?.digest
+            } else {
+                string_digest(client, key).await?
             };
             if actual != shown {
                 return Err(changed());
@@ -110,9 +111,10 @@ async fn store(ctx: &RequestContext<'_>) -> Result<u64, ApiError> {
     }
     link.query(&["MULTI"]).await?;
     let mut wire = link.link.into_parts().0;
-    let words: [Option<&[u8]>; 4] = match is_json {
-        true => [Some(b"JSON.SET"), Some(key), Some(b"$"), None],
-        false => [Some(b"SET"), Some(key), None, Some(b"KEEPTTL")],
+    let words: [Option<&[u8]>; 4] = if is_json {
+        [Some(b"JSON.SET"), Some(key), Some(b"$"), None]
+    } else {
+        [Some(b"SET"), Some(key), None, Some(b"KEEPTTL")]
     };
     let sent = send(&mut wire, words, request, bytes).await;
     if let Err(error @ ApiError::Http(_)) = sent {

@@ -96,9 +96,10 @@ impl Options {
                 self.filter_ef.unwrap_or(default_ef)
             }
         };
-        let search = match self.exhaustive {
-            true => VectorSearch::Exact,
-            false => VectorSearch::Graph { ef: self.ef, candidates },
+        let search = if self.exhaustive {
+            VectorSearch::Exact
+        } else {
+            VectorSearch::Graph { ef: self.ef, candidates }
         };
         let mut found = self.find(set, query, search)?;
         // Only the client's own `FILTER-EF` may leave out matches.

@@ -118,9 +118,10 @@ impl Selection {
 }
 
 fn zmove(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let (selection, count_index) = match call.is_keyword(3, "BYSCORE") && call.argv.len() >= 6 {
-        true => (Selection::Scores(score_bound(call.arg(4))?, score_bound(call.arg(5))?), 6),
-        false => (Selection::parse_end(call)?, 4),
+    let (selection, count_index) = if call.is_keyword(3, "BYSCORE") && call.argv.len() >= 6 {
+        (Selection::Scores(score_bound(call.arg(4))?, score_bound(call.arg(5))?), 6)
+    } else {
+        (Selection::parse_end(call)?, 4)
     };
     move_selected(call, selection, count_index).map(drop)
 }

@@ -315,9 +315,10 @@ impl Slots {
     /// The first slot at or after `from` that has keys, or keys with a TTL, in any database.
     pub(crate) fn next_in_any_db(&self, volatile_only: bool, from: usize) -> Option<Slot> {
         let first = self.database(DbIndex(0));
-        match volatile_only {
-            true => first.volatile_slots.next_in_either(&self.volatile_in_others, from),
-            false => first.used_slots.next_in_either(&self.used_by_others, from),
+        if volatile_only {
+            first.volatile_slots.next_in_either(&self.volatile_in_others, from)
+        } else {
+            first.used_slots.next_in_either(&self.used_by_others, from)
         }
     }
 

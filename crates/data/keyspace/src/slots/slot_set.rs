@@ -136,9 +136,10 @@ fn bitmap_of(slots: &[Slot]) -> Box<Bitmap> {
 fn set_bit(bitmap: &Bitmap, slot: Slot, is_set: bool) -> bool {
     let word = &bitmap[slot.index() / 64];
     let bit = 1u64 << (slot.index() % 64);
-    match is_set {
-        true => word.fetch_or(bit, Ordering::Relaxed) & bit != 0,
-        false => word.fetch_and(!bit, Ordering::Relaxed) & bit != 0,
+    if is_set {
+        word.fetch_or(bit, Ordering::Relaxed) & bit != 0
+    } else {
+        word.fetch_and(!bit, Ordering::Relaxed) & bit != 0
     }
 }
 

@@ -67,9 +67,10 @@ impl<T: Copy> Sorted<T> {
 
     /// The next position.
     pub(crate) fn after(&self, Position { chunk, index }: Position) -> Position {
-        match index + 1 < self.chunks[chunk].len() {
-            true => Position { chunk, index: index + 1 },
-            false => Position { chunk: chunk + 1, index: 0 },
+        if index + 1 < self.chunks[chunk].len() {
+            Position { chunk, index: index + 1 }
+        } else {
+            Position { chunk: chunk + 1, index: 0 }
         }
     }
 

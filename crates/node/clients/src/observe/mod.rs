@@ -131,10 +131,7 @@ impl Observe {
     /// The thresholds in effect, given the configured ones.
     #[inline]
     pub fn thresholds(&self, configured: LogThresholds) -> LogThresholds {
-        match self.has_watchers() {
-            false => configured,
-            true => LogThresholds { ticks: 0, ..configured },
-        }
+        if !self.has_watchers() { configured } else { LogThresholds { ticks: 0, ..configured } }
     }
 
     /// Whether `MONITOR` or `HOTKEYS` needs every command.

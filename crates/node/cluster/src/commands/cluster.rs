@@ -743,11 +743,12 @@ fn change<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
 /// A transaction that holds slot locks cannot wait for the sentinels, and must not leave a change
 /// in flight.
 pub(super) fn check_no_slot_locks(call: &NodeCall<'_>) -> CommandResult {
-    match call.locked.is_some() && control::has_sentinels(call.node) {
-        true => Err(CmdError::text(
+    if call.locked.is_some() && control::has_sentinels(call.node) {
+        Err(CmdError::text(
             "ERR A transaction that changes the topology may contain only CLUSTER commands",
-        )),
-        false => Ok(()),
+        ))
+    } else {
+        Ok(())
     }
 }
 

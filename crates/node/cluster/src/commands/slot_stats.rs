@@ -103,9 +103,10 @@ fn parse(call: &NodeCall<'_>, stats_enabled: bool) -> Result<Filter, CmdError> {
 
 /// Sorts by a metric. The sort is stable.
 fn sort_rows(rows: &mut [SlotRow], metric: usize, ascending: bool) {
-    match ascending {
-        true => rows.sort_by_key(|(_, metrics)| metrics[metric]),
-        false => rows.sort_by_key(|(_, metrics)| Reverse(metrics[metric])),
+    if ascending {
+        rows.sort_by_key(|(_, metrics)| metrics[metric])
+    } else {
+        rows.sort_by_key(|(_, metrics)| Reverse(metrics[metric]))
     }
 }
 

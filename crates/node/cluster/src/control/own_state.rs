@@ -52,9 +52,10 @@ impl Source {
         let is_cluster = by.deployment == Deployment::Cluster;
         // A master protects the group's data with its users, also under other sentinels. A cluster
         // must not get the users of any node that joins it.
-        let offers = match is_cluster {
-            true => kind == SharedStateKind::Functions,
-            false => shard.is_some_and(|shard| shard.master.node == me.node),
+        let offers = if is_cluster {
+            kind == SharedStateKind::Functions
+        } else {
+            shard.is_some_and(|shard| shard.master.node == me.node)
         };
         let awaits_master = !is_cluster && shard.is_some_and(|shard| shard.phase == Phase::New);
         let is_lost = topology.is_recovering(by.deployment, kind);

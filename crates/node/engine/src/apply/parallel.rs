@@ -290,13 +290,13 @@ impl SharedBatch {
         static NEXT_WORKER: AtomicUsize = AtomicUsize::new(0);
         let lanes = &self.schedule.lanes[first_lane..];
         let Some(wave) = lanes.chunk_by(|lane, next| lane.wave == next.wave).next() else { return };
-        let weight = match wave.len() == self.schedule.lanes.len() {
-            true => self.batch.weight(),
-            false => wave
-                .iter()
+        let weight = if wave.len() == self.schedule.lanes.len() {
+            self.batch.weight()
+        } else {
+            wave.iter()
                 .flat_map(|lane| self.units(lane))
                 .map(|unit| self.batch.weight_of(unit))
-                .sum(),
+                .sum()
         };
         // The first wave always gets a worker, so that it starts while the next batch is parsed.
         let helpers =

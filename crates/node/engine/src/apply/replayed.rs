@@ -9,9 +9,10 @@ use crate::commands::call::{CommandResult, NodeCall};
 
 /// Refuses the command if a client has sent it.
 pub fn require_replay(call: &mut NodeCall<'_>) -> CommandResult {
-    match call.caller.client.has_flag(mark::MASTER) {
-        true => Ok(()),
-        false => Err(CmdError::text("ERR This command is accepted only from a master or an AOF")),
+    if call.caller.client.has_flag(mark::MASTER) {
+        Ok(())
+    } else {
+        Err(CmdError::text("ERR This command is accepted only from a master or an AOF"))
     }
 }
 

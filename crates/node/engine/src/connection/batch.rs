@@ -118,9 +118,10 @@ impl<'b> Batch<'b> {
             }
             self.last_tick = Ticks::now();
             let is_large = self.is_large_request(buffer, at);
-            let outcome = match is_large {
-                true => Box::pin(self.execute_large(buffer, std::mem::take(&mut at))).await,
-                false => self.execute_group(buffer).await,
+            let outcome = if is_large {
+                Box::pin(self.execute_large(buffer, std::mem::take(&mut at))).await
+            } else {
+                self.execute_group(buffer).await
             };
             let stop_index = outcome?;
             self.unit.end_group();

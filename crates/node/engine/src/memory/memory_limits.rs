@@ -34,9 +34,10 @@ impl ExecutionContext<'_> {
     /// Fails a command whose reply exceeded its limit.
     #[inline]
     pub(crate) fn check_reply_limit(&mut self, outcome: CommandResult) -> CommandResult {
-        match self.reply.end_limit() {
-            true => Err(self.admission.live.data.memory_limit.error()),
-            false => outcome,
+        if self.reply.end_limit() {
+            Err(self.admission.live.data.memory_limit.error())
+        } else {
+            outcome
         }
     }
 

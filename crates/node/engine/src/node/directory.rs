@@ -82,9 +82,12 @@ impl Directory {
     /// Whether clients may be unable to reach this node by name.
     pub fn awaits_dns(&self) -> bool {
         let state = self.0.lock();
-        state.local.as_ref().is_some_and(|(local, _, since)| match state.reports.is_empty() {
-            true => local.ip().is_some() && since.elapsed() < ASSUMED_DNS_TTL,
-            false => state.is_stale(local.name()),
+        state.local.as_ref().is_some_and(|(local, _, since)| {
+            if state.reports.is_empty() {
+                local.ip().is_some() && since.elapsed() < ASSUMED_DNS_TTL
+            } else {
+                state.is_stale(local.name())
+            }
         })
     }
 

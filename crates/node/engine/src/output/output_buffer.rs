@@ -180,9 +180,10 @@ impl Conn {
     /// The output buffer limit of this connection's class.
     fn output_limit(&self, worker: &Worker) -> BufferLimit {
         let live = worker.node.live.load();
-        match self.caller.client.has_flag(mark::SUBSCRIBED) {
-            true => live.settings.client_output_buffer_limit.pubsub,
-            false => live.output_limit,
+        if self.caller.client.has_flag(mark::SUBSCRIBED) {
+            live.settings.client_output_buffer_limit.pubsub
+        } else {
+            live.output_limit
         }
     }
 
@@ -296,13 +297,12 @@ pub(crate) fn enqueue<'r>(
     }
     output.publish_usage(&conn.caller.client);
     drop(copying);
-    match conn.write_buffered(worker, stream)? {
-        true => Ok(()),
-        false => {
-            // One batch of requests can produce many times the limit before it ends.
-            worker.node.limit_client_buffers(&worker.node.live.load());
-            conn.check_output_limit(worker)
-        }
+    if conn.write_buffered(worker, stream)? {
+        Ok(())
+    } else {
+        // One batch of requests can produce many times the limit before it ends.
+        worker.node.limit_client_buffers(&worker.node.live.load());
+        conn.check_output_limit(worker)
     }
 }
 

@@ -127,9 +127,10 @@ pub(crate) async fn write(
     };
     stats.bytes_out.add(written as u64);
     conn.caller.client.bytes_out.add(written as u64);
-    match written < replies.len() {
-        true => output_buffer::enqueue(worker, stream, conn, replies.parts(written), reply_role),
-        false => Ok(()),
+    if written < replies.len() {
+        output_buffer::enqueue(worker, stream, conn, replies.parts(written), reply_role)
+    } else {
+        Ok(())
     }
 }
 

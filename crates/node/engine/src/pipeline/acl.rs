@@ -332,11 +332,12 @@ impl NodeCall<'_> {
                 .into_iter()
                 .all(|all| self.allows(DbIndex(db), all))
         };
-        match is_member || (0..self.node.keyspace.databases()).all(has_all_keys) {
-            true => Ok(()),
-            false => Err(CmdError::text(
+        if is_member || (0..self.node.keyspace.databases()).all(has_all_keys) {
+            Ok(())
+        } else {
+            Err(CmdError::text(
                 "NOPERM Only this node's masteruser and users with access to all keys may run this",
-            )),
+            ))
         }
     }
 }

@@ -198,9 +198,12 @@ impl ExecutionContext<'_> {
     fn check_redirect(&mut self, origin: Origin<'_>, request: &Request<'_>) -> Result<(), Stop> {
         let Request { id, argv, slots, info, .. } = *request;
         let is_queued = matches!(origin, Origin::Queueing);
-        let route = |context: &mut Self| match is_queued {
-            true => context.route_queued(id, argv, info.flags, slots),
-            false => context.route_node_command(slots, info.flags),
+        let route = |context: &mut Self| {
+            if is_queued {
+                context.route_queued(id, argv, info.flags, slots)
+            } else {
+                context.route_node_command(slots, info.flags)
+            }
         };
         if !(is_queued || request.is_node_command(origin)) || route(self).is_ok() {
             return Ok(());

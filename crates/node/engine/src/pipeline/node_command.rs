@@ -30,9 +30,10 @@ pub(crate) async fn run(
     };
     if attempt == Attempt::Retry {
         // This may be slow, so flush earlier replies first.
-        match request.flags.contains(Flags::READ) {
-            true => batch.flush_before_query().await?,
-            false => batch.flush().await?,
+        if request.flags.contains(Flags::READ) {
+            batch.flush_before_query().await?
+        } else {
+            batch.flush().await?
         }
         batch.refresh_admission()?;
         attempt = match handler {

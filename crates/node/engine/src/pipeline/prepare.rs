@@ -225,9 +225,10 @@ fn prepare_many<'b>(
         if at == 0 {
             prepared.key = Some(PreparedKey::of(&key, *index));
         }
-        match at < PREFETCH_KEYS_MAX {
-            true => begin_prefetch(node, db, key, pending),
-            false => node.keyspace.prefetch_slot(db, &key),
+        if at < PREFETCH_KEYS_MAX {
+            begin_prefetch(node, db, key, pending)
+        } else {
+            node.keyspace.prefetch_slot(db, &key)
         }
         slots.push(key.slot);
     }

@@ -34,9 +34,10 @@ pub(super) struct LinkOptions {
 /// Connects and logs in to a cluster node, which may be this one.
 pub(super) async fn open_member(worker: &Worker, id: NodeId) -> io::Result<RespClient<Stream>> {
     let node = &worker.node;
-    let stream = match node.cluster.slot_map.load().me() == Some(id) {
-        true => connect_locally(worker)?,
-        false => connect(node, &Upstream::Member(id)).await?,
+    let stream = if node.cluster.slot_map.load().me() == Some(id) {
+        connect_locally(worker)?
+    } else {
+        connect(node, &Upstream::Member(id)).await?
     };
     node.log_in(stream, Grant::Link(id)).await
 }

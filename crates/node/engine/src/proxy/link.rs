@@ -200,9 +200,10 @@ impl State {
             }
         }
         self.input.drain(..start);
-        match self.waiting.is_empty() && !self.input.is_empty() {
-            true => Err(io::Error::other("it sent an unexpected reply")),
-            false => Ok(()),
+        if self.waiting.is_empty() && !self.input.is_empty() {
+            Err(io::Error::other("it sent an unexpected reply"))
+        } else {
+            Ok(())
         }
     }
 

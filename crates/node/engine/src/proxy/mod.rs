@@ -117,9 +117,10 @@ impl ExecutionContext<'_> {
         slots: &[Slot],
     ) -> Option<Flow> {
         let slots = slots_of(prepared, slots);
-        match self.session.is_proxy_client() {
-            true => self.intercept_at_entry(prepared.lookup(), argv, slots),
-            false => self.intercept_at_owner(prepared.lookup(), argv, slots),
+        if self.session.is_proxy_client() {
+            self.intercept_at_entry(prepared.lookup(), argv, slots)
+        } else {
+            self.intercept_at_owner(prepared.lookup(), argv, slots)
         }
     }
 
@@ -131,9 +132,10 @@ impl ExecutionContext<'_> {
             return None;
         }
         let rejection = self.rejection_for(error)?;
-        match self.session.is_proxy_client() {
-            true => self.session.proxy_entry().on_local_rejection().then_some(Flow::Outdated),
-            false => Some(self.reject_segment(&rejection)),
+        if self.session.is_proxy_client() {
+            self.session.proxy_entry().on_local_rejection().then_some(Flow::Outdated)
+        } else {
+            Some(self.reject_segment(&rejection))
         }
     }
 }

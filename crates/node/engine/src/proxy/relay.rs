@@ -40,9 +40,10 @@ pub fn try_serve(node: &Node, client: &Client, endpoint: Endpoint) -> bool {
     fence(Ordering::SeqCst);
     let role = node.role.load();
     let is_ready = !node.persistence.loading.is_active()
-        && match role.is_master() {
-            true => node.role.holds_lease(role),
-            false => endpoint == Endpoint::Reader && node.replication.data_age().is_some(),
+        && if role.is_master() {
+            node.role.holds_lease(role)
+        } else {
+            endpoint == Endpoint::Reader && node.replication.data_age().is_some()
         };
     client.set_flag(endpoint.flag(), is_ready);
     is_ready

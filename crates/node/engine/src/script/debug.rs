@@ -168,13 +168,12 @@ async fn run(batch: &mut Batch<'_>, request: &DebugRequest) {
     let script = Request { slots: &slots, ..Request::new(node, request.id, argv) };
     let mut exclusive = false;
     loop {
-        let locks = match request.is_sandboxed {
-            true => (None, ScriptLocks::none()),
-            false => {
-                let (barrier_guard, locks) =
-                    acquire_locks(worker, if exclusive { &[] } else { &slots }, exclusive).await;
-                (Some(barrier_guard), locks)
-            }
+        let locks = if request.is_sandboxed {
+            (None, ScriptLocks::none())
+        } else {
+            let (barrier_guard, locks) =
+                acquire_locks(worker, if exclusive { &[] } else { &slots }, exclusive).await;
+            (Some(barrier_guard), locks)
         };
         if batch.refresh_admission().is_err() {
             return;

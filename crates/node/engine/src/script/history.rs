@@ -55,9 +55,10 @@ impl History {
     pub(super) fn record(&self, argv: Args<'_>, run: &Run) {
         let mut recent = self.of(argv);
         recent.short_runs = if run.is_short { recent.short_runs.saturating_add(1) } else { 0 };
-        recent.exclusive_runs_left = match run.is_exclusive && run.has_speculated {
-            true => EXCLUSIVE_RUNS,
-            false => recent.exclusive_runs_left.saturating_sub(1),
+        recent.exclusive_runs_left = if run.is_exclusive && run.has_speculated {
+            EXCLUSIVE_RUNS
+        } else {
+            recent.exclusive_runs_left.saturating_sub(1)
         };
         self.0[recent.hash as usize % ENTRIES].set(recent);
     }

@@ -508,9 +508,10 @@ fn write_acks(call: &mut NodeCall<'_>) -> CommandResult {
 }
 
 fn order(call: &mut NodeCall<'_>) -> CommandResult {
-    let order = match call.is_word(2, "default") {
-        true => None,
-        false => Some(CommandOrder::parse(call.arg(2)).ok_or(CmdError::Syntax)?),
+    let order = if call.is_word(2, "default") {
+        None
+    } else {
+        Some(CommandOrder::parse(call.arg(2)).ok_or(CmdError::Syntax)?)
     };
     call.session.set_command_order(order);
     call.reply.ok();

@@ -36,9 +36,10 @@ const OPTIONS: &[(&str, bool, ParseValue)] = &[
     ("TYPE", true, |call, at| Ok(Condition::Kind(client_kind(call, at)?))),
     ("USER", true, |call, at| {
         let user = call.text(at);
-        match call.node.acl.has_user(user.as_bytes()) {
-            true => Ok(Condition::User(user)),
-            false => Err(text_error(format!("ERR No such user '{user}'"))),
+        if call.node.acl.has_user(user.as_bytes()) {
+            Ok(Condition::User(user))
+        } else {
+            Err(text_error(format!("ERR No such user '{user}'")))
         }
     }),
     ("ADDR", true, |call, at| Ok(Condition::Address(call.text(at)))),
@@ -50,11 +51,10 @@ const OPTIONS: &[(&str, bool, ParseValue)] = &[
     ("FLAGS", true, |call, at| {
         let flags = call.text(at);
         let is_known = |flag| flag == 'N' || FLAG_LETTERS.iter().any(|(_, known)| *known == flag);
-        match flags.chars().all(is_known) {
-            true => Ok(Condition::Flags(flags)),
-            false => {
-                Err(text_error(format!("ERR Unknown flags found in the provided filter: {flags}")))
-            }
+        if flags.chars().all(is_known) {
+            Ok(Condition::Flags(flags))
+        } else {
+            Err(text_error(format!("ERR Unknown flags found in the provided filter: {flags}")))
         }
     }),
     ("DB", true, |call, at| {

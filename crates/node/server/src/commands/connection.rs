@@ -192,9 +192,10 @@ fn reset(call: &mut NodeCall<'_>) -> CommandResult {
 fn select(call: &mut NodeCall<'_>) -> CommandResult {
     let number = slotward_commands::parse_integer(&call.argv[1]).ok_or(CmdError::NotAnInteger)?;
     if call.live.data.is_single_db_cluster() && number != 0 {
-        return Err(CmdError::text(match call.session.is_proxy_client() {
-            true => "ERR DB index is out of range: set cluster-databases for more than one",
-            false => "ERR SELECT is not allowed in cluster mode",
+        return Err(CmdError::text(if call.session.is_proxy_client() {
+            "ERR DB index is out of range: set cluster-databases for more than one"
+        } else {
+            "ERR SELECT is not allowed in cluster mode"
         }));
     }
     call.caller.db = db_index(call, 1)?;

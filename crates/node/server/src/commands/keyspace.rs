@@ -293,9 +293,10 @@ fn flush(call: &mut NodeCall<'_>, dbs: DbSet) -> CommandResult {
     slotward_cluster::moves::on_flush(call.node);
     let detached = call.node.keyspace.flush_holding(dbs, held_locks);
     let is_async = call.argv.len() == 2 && call.is_word(1, "ASYNC");
-    match slotward_modules::has_data_types() && !is_async {
-        true => drop(detached),
-        false => call.node.housekeeping.lazy_free.drop_later(detached),
+    if slotward_modules::has_data_types() && !is_async {
+        drop(detached)
+    } else {
+        call.node.housekeeping.lazy_free.drop_later(detached)
     }
     call.effects.add_changes(1);
     call.reply.ok();

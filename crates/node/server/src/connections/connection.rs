@@ -100,9 +100,10 @@ impl Exit {
         let is_settled = !conn.session.mailbox().has_messages()
             && conn.session.proxy.is_none()
             && conn.session.blocked.is_none();
-        match conn.caller.client.is_evicted() && is_settled {
-            true => Exit::Evicted,
-            false => CloseReason::Closed.into(),
+        if conn.caller.client.is_evicted() && is_settled {
+            Exit::Evicted
+        } else {
+            CloseReason::Closed.into()
         }
     }
 }
@@ -308,9 +309,10 @@ async fn request_loop(
             }
         }
         // Commands that are already buffered, such as those after a blocking one, run immediately.
-        let received = match std::mem::take(&mut has_unread) || unblocked.is_some() {
-            true => Ok(WakeEvent::Input(worker.take_scratch())),
-            false => receive(worker, stream, conn, input).await,
+        let received = if std::mem::take(&mut has_unread) || unblocked.is_some() {
+            Ok(WakeEvent::Input(worker.take_scratch()))
+        } else {
+            receive(worker, stream, conn, input).await
         };
         let scratch = match received {
             Ok(WakeEvent::Input(scratch)) => scratch,
@@ -364,9 +366,10 @@ async fn wait_unblocked(
     conn: &mut Conn,
     input: &mut Vec<u8>,
 ) -> Result<UnblockReply, CloseReason> {
-    match conn.session.must_forward() {
-        true => Box::pin(forwarding::block(worker, stream, conn, input)).await,
-        false => blocking::sleep(worker, stream, conn, input).await,
+    if conn.session.must_forward() {
+        Box::pin(forwarding::block(worker, stream, conn, input)).await
+    } else {
+        blocking::sleep(worker, stream, conn, input).await
     }
 }
 
@@ -614,7 +617,7 @@ fn save_partial_command(
 mod tests {
     use super::*;
 
-    fn future_bytes<A, B, C, D, F: Future>(_: impl FnOnce(A, B, C, D) -> F) -> usize {
+    fn future_bytes<A, B, C, F: Future>(_: impl FnOnce(A, B, C) -> F) -> usize {
         size_of::<F>()
     }
 

@@ -41,11 +41,12 @@ pub(super) fn serve(
     listener: ProxyListener,
 ) -> anyhow::Result<()> {
     let ProxyListener { socket, endpoint, uses_tls } = listener;
-    let task = match uses_tls {
-        true => tls::spawn_accept_loop(node, socket, Some(endpoint))?,
-        false => thread
+    let task = if uses_tls {
+        tls::spawn_accept_loop(node, socket, Some(endpoint))?
+    } else {
+        thread
             .spawn(listen::accept_tcp(node.clone(), Arc::new(socket), Some(endpoint)))
-            .abort_handle(),
+            .abort_handle()
     };
     node.network.proxy.accept_loops.lock().push(task);
     Ok(())

@@ -83,9 +83,10 @@ impl Dict {
 
     /// The first entry from `bound` on, or with `!is_forward` the last one up to it.
     fn nearest(&self, bound: Bound<&[u8]>, is_forward: bool) -> Option<(&[u8], Data)> {
-        let found = match is_forward {
-            true => self.entries.range::<[u8], _>((bound, Unbounded)).next(),
-            false => self.entries.range::<[u8], _>((Unbounded, bound)).next_back(),
+        let found = if is_forward {
+            self.entries.range::<[u8], _>((bound, Unbounded)).next()
+        } else {
+            self.entries.range::<[u8], _>((Unbounded, bound)).next_back()
         };
         found.map(|(key, data)| (&**key, *data))
     }

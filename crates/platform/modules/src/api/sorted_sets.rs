@@ -187,9 +187,10 @@ fn first_of_range(key: KeyHandle, args: &[&[u8]]) -> Option<(Vec<u8>, f64)> {
 /// Puts the key's iterator on the first or last member of a range, which `ZRANGE` knows as `words`.
 fn start(key: KeyHandle, range: Range, words: [&[u8]; 3], is_first: bool) {
     let [min, max, by] = words;
-    let found = match is_first {
-        true => first_of_range(key, &[min, max, by, b"LIMIT", b"0", b"1"]),
-        false => first_of_range(key, &[max, min, by, b"REV", b"LIMIT", b"0", b"1"]),
+    let found = if is_first {
+        first_of_range(key, &[min, max, by, b"LIMIT", b"0", b"1"])
+    } else {
+        first_of_range(key, &[max, min, by, b"REV", b"LIMIT", b"0", b"1"])
     };
     key.set_cursor(found.and_then(|(member, score)| {
         let rank = rank_of(key, &member)?;

@@ -290,11 +290,10 @@ impl Planner<'_> {
         })?;
         let from = owner.members[0].clone();
         let to = target.members[0].clone();
-        Some(match to.is_online() {
-            true => Action::Migrate { from, to, slot },
-            false => {
-                Action::Blocked(format!("{} is down, and has keys of slot {slot}", to.address))
-            }
+        Some(if to.is_online() {
+            Action::Migrate { from, to, slot }
+        } else {
+            Action::Blocked(format!("{} is down, and has keys of slot {slot}", to.address))
         })
     }
 

@@ -57,9 +57,10 @@ pub(super) fn next_transfer(owners: &[&[Range]], kept: usize) -> Option<Transfer
             let size = if whole <= amount + slack { whole } else { amount };
             let touches_head = owners[to].iter().any(|range| range.1 + 1 == first);
             let touches_tail = owners[to].iter().any(|range| range.0 == last + 1);
-            let merges = match size == whole {
-                true => 1 + u8::from(touches_head) + u8::from(touches_tail),
-                false => u8::from(touches_head || touches_tail),
+            let merges = if size == whole {
+                1 + u8::from(touches_head) + u8::from(touches_tail)
+            } else {
+                u8::from(touches_head || touches_tail)
             };
             let range = shorten((first, last), size.min(BATCH_MAX), owners[to]);
             // Rounding differences come last, or slots would pass through a third owner one by one.

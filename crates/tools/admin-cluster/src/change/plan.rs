@@ -67,9 +67,8 @@ impl fmt::Display for Step {
                     slots.iter().map(|(first, last)| usize::from(last - first) + 1).sum();
                 let plural = if count == 1 { "slot goes" } else { "slots go" };
                 write!(f, "{count} {plural} from {from} to {to}:")?;
-                slots.iter().try_for_each(|(first, last)| match first == last {
-                    true => write!(f, " {first}"),
-                    false => write!(f, " {first}-{last}"),
+                slots.iter().try_for_each(|(first, last)| {
+                    if first == last { write!(f, " {first}") } else { write!(f, " {first}-{last}") }
                 })
             }
             Step::TakeOver { node, from } => write!(f, "{node} takes over from {from}"),

@@ -173,9 +173,10 @@ impl Executor<'_> {
                 },
             )?;
         }
-        Ok(match heirs.is_empty() {
-            true => format!("The nodes of {shard} are forgotten."),
-            false => format!("The slots of {shard} are served again. Their keys are lost."),
+        Ok(if heirs.is_empty() {
+            format!("The nodes of {shard} are forgotten.")
+        } else {
+            format!("The slots of {shard} are served again. Their keys are lost.")
         })
     }
 

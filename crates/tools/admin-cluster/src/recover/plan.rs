@@ -357,9 +357,8 @@ pub(super) fn recreations(
     let all_slots = status.shards.iter().flat_map(|shard| expand_ranges(&shard.slots));
     all_slots.for_each(|slot| owned[usize::from(slot)] = true);
     let mut unowned = to_ranges((0..Slot::COUNT).filter(|slot| !owned[usize::from(*slot)]));
-    let slots_of = |shard: &&Shard| match shard.slots.is_empty() {
-        true => std::mem::take(&mut unowned),
-        false => shard.slots.clone(),
+    let slots_of = |shard: &&Shard| {
+        if shard.slots.is_empty() { std::mem::take(&mut unowned) } else { shard.slots.clone() }
     };
     let slots: Vec<Ranges> = lost.iter().map(slots_of).collect();
 

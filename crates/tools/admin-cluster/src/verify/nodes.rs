@@ -58,13 +58,13 @@ fn send(mut client: Client, request: &Request, target: &[&str]) -> anyhow::Resul
     let mut words = vec![&b"SLOTWARD"[..], b"VERIFY", &payload];
     words.extend(target.iter().map(|word| word.as_bytes()));
     client.set_reply_bytes_max(usize::MAX);
-    let reply =
-        client.call_bytes(&words).map_err(|error| match error.is(KnownError::Unsupported) {
-            true => {
-                anyhow!("it is not a Slotward data node, or its version does not support verify")
-            }
-            false => error.into(),
-        })?;
+    let reply = client.call_bytes(&words).map_err(|error| {
+        if error.is(KnownError::Unsupported) {
+            anyhow!("it is not a Slotward data node, or its version does not support verify")
+        } else {
+            error.into()
+        }
+    })?;
     reply.as_bytes().and_then(decode).context("the reply is invalid, or of another version")
 }
 

@@ -63,9 +63,10 @@ impl Archive<'_> {
             upload.make_private();
         }
         let hashed = Hashed::new(upload, name);
-        Ok(match self.keys.encrypts() {
-            true => FileWriter::Encrypted(Box::new(self.keys.encrypt(hashed)?)),
-            false => FileWriter::Plain(Box::new(hashed)),
+        Ok(if self.keys.encrypts() {
+            FileWriter::Encrypted(Box::new(self.keys.encrypt(hashed)?))
+        } else {
+            FileWriter::Plain(Box::new(hashed))
         })
     }
 
@@ -87,9 +88,12 @@ impl Archive<'_> {
         expected: &FileDigest,
         read: impl FnOnce(&mut dyn Read) -> anyhow::Result<T>,
     ) -> anyhow::Result<T> {
-        self.read_stored(expected, |stored| match expected.name.ends_with(ENCRYPTED_SUFFIX) {
-            true => read(&mut self.keys.decrypt(stored)?),
-            false => read(stored),
+        self.read_stored(expected, |stored| {
+            if expected.name.ends_with(ENCRYPTED_SUFFIX) {
+                read(&mut self.keys.decrypt(stored)?)
+            } else {
+                read(stored)
+            }
         })
     }
 

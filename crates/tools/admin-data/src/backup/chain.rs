@@ -45,11 +45,12 @@ impl Chain {
         second: Option<i64>,
     ) -> anyhow::Result<()> {
         let missing = |file: &str| Corruption(format!("{} is missing", archive.path(file)));
-        let head = match manifest.is_followed {
-            true => archive
+        let head = if manifest.is_followed {
+            archive
                 .read_json::<Head>(HEAD)
-                .and_then(|head| Ok(head.ok_or_else(|| missing(HEAD))?.0)),
-            false => Ok(Head::default()),
+                .and_then(|head| Ok(head.ok_or_else(|| missing(HEAD))?.0))
+        } else {
+            Ok(Head::default())
         };
         let recorded_head = head.as_ref().cloned().unwrap_or_default();
         let count = Listing::of(archive)?.last_increment().max(recorded_head.number);

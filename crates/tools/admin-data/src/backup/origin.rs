@@ -68,9 +68,10 @@ impl Origin {
                 }
             }
         }
-        let suffix = match topology.is_cluster {
-            true => Some(String::new()),
-            false => group.map(|name| format!("/{name}")),
+        let suffix = if topology.is_cluster {
+            Some(String::new())
+        } else {
+            group.map(|name| format!("/{name}"))
         };
         let master = &topology.shards[0].master;
         origin.deployment =

@@ -73,16 +73,17 @@ impl Comparison {
         self.has_stray_keys |=
             names.iter().any(|name| owners.shard_of(slot_of(name)) != Some(scan.master.into()));
         let count = if scan.is_source { names.len() as u64 } else { 0 };
-        let suspects = match scan.is_source {
-            true => names,
-            false => copier
+        let suspects = if scan.is_source {
+            names
+        } else {
+            copier
                 .source
                 .chunks(scan.db, names)?
                 .into_iter()
                 .flatten()
                 .filter(|key| key.bytes == 0)
                 .map(|key| key.name)
-                .collect(),
+                .collect()
         };
         let different = copier.differences(scan.db, suspects)?;
         copier.copy(scan.db, different)?;

@@ -322,10 +322,12 @@ impl Migration<'_> {
         done: &Committed,
         options: &CutoverOptions,
     ) -> anyhow::Result<()> {
-        self.report(match options.fence.unverified_fence {
-            false => "Cutover complete: the target has every write, and the source refuses new ones.",
-            true => "Cutover without a verified fence: both sides were equal, but the source may still accept writes, which the target would lack.",
-        });
+        let outcome = if options.fence.unverified_fence {
+            "Cutover without a verified fence: both sides were equal, but the source may still accept writes, which the target would lack."
+        } else {
+            "Cutover complete: the target has every write, and the source refuses new ones."
+        };
+        self.report(outcome);
         if !self.scans() {
             for failure in self.copier.source.save_fence(&done.nodes) {
                 self.report(&format!("Warning: a restart makes a node of the source writable again, so keep it stopped then: CONFIG REWRITE has failed: {failure}"));

@@ -278,9 +278,10 @@ impl fmt::Display for Side {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let product = format!("{:?}", self.product());
         let version = self.masters[0].field(&format!("{}_version", product.to_lowercase()));
-        let layout = match self.is_cluster {
-            true => format!("cluster of {} masters", self.masters.len()),
-            false => format!("master {}", self.masters[0].address()),
+        let layout = if self.is_cluster {
+            format!("cluster of {} masters", self.masters.len())
+        } else {
+            format!("master {}", self.masters[0].address())
         };
         write!(out, "{product} {version}, {layout}, {} keys", self.key_count())
     }

@@ -139,11 +139,10 @@ pub fn run(options: &Options) -> anyhow::Result<()> {
         to.seeds(),
         options.to_group
     ]));
-    let scratch = match options.dry_run {
-        true => Scratch::temporary(options.scratch.as_deref()),
-        false => {
-            Scratch::open(options.scratch.as_deref(), &format!("migration-{}", &id[..16]), false)
-        }
+    let scratch = if options.dry_run {
+        Scratch::temporary(options.scratch.as_deref())
+    } else {
+        Scratch::open(options.scratch.as_deref(), &format!("migration-{}", &id[..16]), false)
     };
     let mut scratch = match scratch.map_err(anyhow::Error::downcast) {
         Ok(scratch) => scratch,

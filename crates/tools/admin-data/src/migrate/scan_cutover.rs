@@ -210,13 +210,14 @@ impl Migration<'_> {
             None => self.copier.source.nodes(),
         };
         let undo = Undo { users: self.copier.source.users_at(&nodes)?, nodes };
-        let probe = match options.unverified_fence {
-            true => None,
-            false => Some(WriteProbe::open(
+        let probe = if options.unverified_fence {
+            None
+        } else {
+            Some(WriteProbe::open(
                 self.writer(options)?,
                 self.is_fencing && options.writer.is_some(),
                 &self.copier.source.masters,
-            )?),
+            )?)
         };
         self.check_wanted()?;
         self.is_fencing = true;

@@ -194,13 +194,14 @@ impl Side {
         for key @ SizedKey { name, .. } in keys {
             let reads = ["DUMP", ttl_command]
                 .map(|command| Request::new(name, &[command.as_bytes(), name]));
-            match key.is_large() && self.method == Method::Psync {
-                true => requests.push(Request::transaction(
+            if key.is_large() && self.method == Method::Psync {
+                requests.push(Request::transaction(
                     name,
                     reads.into_iter().chain([Request::new(name, &[b"INFO", b"replication"])]),
-                )),
+                ));
+            } else {
                 // A write between the two makes the key be copied again.
-                false => requests.extend(reads),
+                requests.extend(reads);
             }
         }
         let mut replies = self.run(db, &requests, total_bytes(keys))?.into_iter();

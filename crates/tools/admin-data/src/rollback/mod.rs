@@ -410,9 +410,10 @@ fn replay_files(access: &Access, options: &Rollback) -> anyhow::Result<()> {
             "Writes that an earlier replay of {names} covers are skipped without --again."
         ));
     }
-    print_line(&match options.json {
-        true => serde_json::to_string(&summary)?,
-        false => summary.describe(format, options.dry_run),
+    print_line(&if options.json {
+        serde_json::to_string(&summary)?
+    } else {
+        summary.describe(format, options.dry_run)
     })?;
     ensure!(summary.failed == 0, "{} of {} failed", summary.failed, summary.total);
     Ok(())

@@ -269,10 +269,8 @@ fn slow_entry(entry: &Value) -> Option<SlowlogEntry> {
 
 /// Escapes control characters, so that client data cannot control the operator's terminal.
 pub(super) fn printable(bytes: &[u8]) -> String {
-    let escape = |ch: char| match ch.is_control() {
-        true => ch.escape_default().to_string(),
-        false => ch.to_string(),
-    };
+    let escape =
+        |ch: char| if ch.is_control() { ch.escape_default().to_string() } else { ch.to_string() };
     String::from_utf8_lossy(bytes).chars().map(escape).collect()
 }
 

@@ -142,9 +142,10 @@ impl S3Error {
         let header = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
         let ErrorBody { code, message, region, endpoint } = problem;
         let about = if code.is_empty() { String::new() } else { format!(" ({code})") };
-        let message = match message.is_empty() {
-            true => body.trim().chars().take(SHOWN_CHARS).collect(),
-            false => message,
+        let message = if message.is_empty() {
+            body.trim().chars().take(SHOWN_CHARS).collect()
+        } else {
+            message
         };
         let mut text = format!("the store returned {status}{about}: {message}");
         if let Some(skew) =

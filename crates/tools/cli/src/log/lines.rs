@@ -57,9 +57,12 @@ pub(super) fn write_legacy_field(
     if field.name() != "message" {
         write!(writer, "{field}=")?;
     }
-    format!("{value:?}").chars().try_for_each(|c| match c.is_control() && c != '\t' {
-        true => write!(writer, "{}", c.escape_default()),
-        false => writer.write_char(c),
+    format!("{value:?}").chars().try_for_each(|c| {
+        if c.is_control() && c != '\t' {
+            write!(writer, "{}", c.escape_default())
+        } else {
+            writer.write_char(c)
+        }
     })
 }
 

@@ -169,9 +169,10 @@ impl Reconciler<'_> {
 
         self.apply_objects(&revisions, &rollout, passwords.as_ref()).await?;
         if cluster.spec.hibernate {
-            let (reason, state) = match inventory.pods.is_empty() {
-                true => (Reason::Hibernated, "the pods are stopped, and the volumes are kept"),
-                false => (Reason::Hibernating, "the pods are stopping"),
+            let (reason, state) = if inventory.pods.is_empty() {
+                (Reason::Hibernated, "the pods are stopped, and the volumes are kept")
+            } else {
+                (Reason::Hibernating, "the pods are stopping")
             };
             return Err(Pending::Waiting(reason, state.to_owned()));
         }

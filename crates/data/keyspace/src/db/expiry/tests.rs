@@ -123,9 +123,10 @@ fn apply(world: &mut Fixture, model: &mut Model, step: &Step) {
         }
         Step::Fill(db, there) => {
             for key in 1000..1200 {
-                match there {
-                    true => set(world, model, db, name(key), None),
-                    false => _ = take(world, model, db, &name(key)),
+                if there {
+                    set(world, model, db, name(key), None)
+                } else {
+                    _ = take(world, model, db, &name(key));
                 }
             }
         }

@@ -111,9 +111,10 @@ impl<'a> Lookup<'a> {
         let work = |locked: &mut Locked<'static>| {
             work(view(self.node, self.live, locked, self.db, UnixMillis(0)))
         };
-        match self.locked.holds(slot) {
-            true => Some(work(self.locked)),
-            false => lock_briefly(self.node, slot).map(|mut locked| work(&mut locked)),
+        if self.locked.holds(slot) {
+            Some(work(self.locked))
+        } else {
+            lock_briefly(self.node, slot).map(|mut locked| work(&mut locked))
         }
     }
 

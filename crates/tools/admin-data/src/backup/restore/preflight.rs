@@ -371,11 +371,10 @@ fn check_memory(master: &Master, stats: &MasterStats, settings: &[Argv]) -> anyh
         KEY_OVERHEAD_BYTES.1
     };
     // A flush leaves the replication backlog, and the keys fill the rest of it.
-    let baseline = match master.holds_keys() {
-        true => {
-            master.info_number("used_memory_startup") + master.info_number("repl_backlog_histlen")
-        }
-        false => master.info_number("used_memory"),
+    let baseline = if master.holds_keys() {
+        master.info_number("used_memory_startup") + master.info_number("repl_backlog_histlen")
+    } else {
+        master.info_number("used_memory")
     };
     let bytes = stats.bytes + stats.keys * entry;
     let needed =
