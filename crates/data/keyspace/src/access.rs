@@ -127,8 +127,8 @@ impl AccessClock {
     #[inline]
     pub(crate) fn after_write(self, access: u32) -> u32 {
         match self.rule {
-            AccessRule::LastAccess | AccessRule::LastModified => self.seconds(),
-            AccessRule::Frequency { .. } => self.after_read(access),
+            AccessRule::LastModified => self.seconds(),
+            AccessRule::LastAccess | AccessRule::Frequency { .. } => self.after_read(access),
         }
     }
 
@@ -237,5 +237,15 @@ mod tests {
         assert_eq!(clock(LFU, 7).count(now.restored(None, Some(100))), 93);
         let lasting = AccessRule::Frequency { log_factor: 10, decay_minutes: 0 };
         assert_eq!(clock(lasting, 600).count(now.restored(None, Some(100))), 100);
+    }
+
+    #[test]
+    fn a_write_without_touch_is_a_modification_but_no_access() {
+        for (rule, idle_seconds) in [(AccessRule::LastAccess, 60), (AccessRule::LastModified, 0)] {
+            let created = AccessClock::new(rule, UnixMillis(0)).initial();
+            let mut later = AccessClock::new(rule, UnixMillis(60_000));
+            later.set_no_touch(true);
+            assert_eq!(later.idle_seconds(later.after_write(created)), idle_seconds);
+        }
     }
 }

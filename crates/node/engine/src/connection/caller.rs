@@ -49,7 +49,7 @@ pub struct Caller {
     pub staleness_max: Option<Millis>,
     /// The `CLIENT WRITE-ACKS` mode.
     pub write_acks: WriteAcks,
-    /// Reads do not update the keys' access statistics (`CLIENT NO-TOUCH`).
+    /// Commands do not update the keys' access statistics (`CLIENT NO-TOUCH`).
     pub no_touch: bool,
     /// Fieldsets prepared for `HIMPORT`.
     pub fieldsets: Fieldsets,
