@@ -36,7 +36,7 @@ refused.
 *Change*: `live` settings change by `CONFIG SET`; `start` ones only by a restart; `protected` ones
 by `CONFIG SET` if `enable-protected-configs` permits it.
 
-Settings marked † are accepted and stored, so that existing files load, and have no effect yet; a
+Settings marked † are accepted and stored, so that existing files load, and have no effect; a
 warning at startup lists those that were set.
 
 | Setting | Default | Change | Value | What it does |

@@ -83,7 +83,7 @@ fn try_run(role: Role, arguments: &[String]) -> anyhow::Result<()> {
         tracing::warn!("{warning}");
     }
     for name in config.ignored_settings() {
-        tracing::warn!("the option '{name}' is accepted and kept, but has no effect yet");
+        tracing::warn!("the option '{name}' is accepted and kept, but has no effect");
     }
     tracing::info!(
         "Slotward {} {} starting, PID: {}",
