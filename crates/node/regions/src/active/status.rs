@@ -29,6 +29,8 @@ fn master_report(node: &Node) -> MasterReport {
         let time = time.load(Ordering::Relaxed);
         (time > 0).then(|| (clock::unix_now().0 - time).max(0).unsigned_abs())
     };
+    // First, because a session resets the status before the next one sets its roster.
+    let roster = active.roster.lock().clone();
     let slots = active.status.lock().clone();
     let lag = |peer: &Member| PeerLag {
         name: peer.name.clone(),
@@ -44,7 +46,7 @@ fn master_report(node: &Node) -> MasterReport {
         error: (slots.stopped > 0).then(|| OUT_OF_MEMORY.to_owned()).or_else(|| problem(node)),
         ..slots
     };
-    MasterReport { status, lags, roster: active.roster.lock().clone(), blank: 0 }
+    MasterReport { status, lags, roster, blank: 0 }
 }
 
 /// Like [`master_report`], but also visits every slot to count the blank ones.
@@ -56,6 +58,16 @@ pub(super) fn full_report(node: &Node) -> MasterReport {
         blank: Slot::all().filter(|slot| node.owns(*slot) && is_blank(*slot)).count(),
         ..master_report(node)
     }
+}
+
+/// A master may not have noticed yet that its region has left and joined again. Its progress is then
+/// that of the earlier group, and must not complete the new join.
+fn status_under(region: &Membership, report: MasterReport) -> ActiveMaster {
+    if region.roster().eq(report.roster) {
+        return report.status;
+    }
+    let ActiveMaster { metadata_bytes, conflicts, error, .. } = report.status;
+    ActiveMaster { metadata_bytes, conflicts, error, ..ActiveMaster::default() }
 }
 
 /// Collects the state of this region's masters.
@@ -71,9 +83,9 @@ pub(crate) async fn region_status(node: &Arc<Node>) -> ActiveStatus {
     for member in members {
         let reply = if Some(member.id) == me { None } else { replies.next() };
         let status = match reply.unwrap_or_else(|| Ok(master_report(node))) {
-            Ok(report) => {
-                lags.extend(report.lags);
-                report.status
+            Ok(mut report) => {
+                lags.append(&mut report.lags);
+                status_under(&region, report)
             }
             Err(error) => {
                 ActiveMaster { error: Some(format!("{error:#}")), ..ActiveMaster::default() }
@@ -133,4 +145,24 @@ pub(crate) fn info(node: &Node, own: &Membership, out: &mut String) {
     field("slots_unconfirmed", &node.regions.active.unconfirmed.load(Ordering::Relaxed));
     field("slots_stopped", &status.stopped);
     field("error", &status.error.unwrap_or_default());
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn progress_in_an_earlier_group_completes_no_join() {
+        let group = |token| Membership::founding(Member::new(token, "east".to_owned(), Vec::new()));
+        let has_joined = |reported: &Membership, committed: Membership| {
+            let status =
+                ActiveMaster { receiving: 9, stable_age_ms: Some(0), ..ActiveMaster::default() };
+            let roster = reported.roster().collect();
+            let report = MasterReport { status, lags: Vec::new(), roster, blank: 0 };
+            let masters = vec![ActiveMaster { slots: 9, ..status_under(&committed, report) }];
+            ActiveStatus { region: Some(committed), masters, lags: Vec::new() }.has_joined()
+        };
+        assert!(has_joined(&group(1), group(1)));
+        assert!(!has_joined(&group(1), group(2)));
+    }
 }
