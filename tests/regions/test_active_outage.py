@@ -90,7 +90,9 @@ def test_deletions_after_a_restart_from_an_old_snapshot_hold_or_are_refused(fold
         assert west.call("SMEMBERS", "set") == [b"kept"] and east.call("DEL", "written") == 1
 
 
-def test_a_cache_serves_while_one_of_three_regions_is_lost(folder):
+def test_a_cache_serves_while_one_of_three_regions_is_lost(folder, monkeypatch):
+    # West stalls for as long as the writes take. If it were voted down, it would wait for north in its new epoch.
+    monkeypatch.setenv("SLOTWARD_DOWN_AFTER_MS", "600000")
     options = ("--maxmemory", "32mb", "--maxmemory-policy", "allkeys-lru")
     with active_regions(folder, (0, 0, 0), options=options) as regions:
         east, west, north = regions
