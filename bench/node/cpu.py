@@ -72,11 +72,12 @@ def prepare(process):
 
 
 def servers(folder, before=None):
-    """Name and process of each server; ours also with its default number of workers."""
+    """Name and process of each server; ours also with its default number of workers, and without io_uring."""
     binary = os.environ.get("BINARY", ROOT / "target/slotward-shipped")
     commands = {
         "slotward": [binary, "server", "--save", "", "--io-threads", "1"],
         "slotward, default workers": [binary, "server", "--save", ""],
+        "slotward, epoll": [binary, "server", "--save", "", "--io-threads", "1", "--io-uring", "no"],
         **({"before": [before, "server", "--save", "", "--io-threads", "1"]} if before else {}),
         "redis": [*peer.command(harness.newest_redis()), "--save", "", "--io-threads", "1"],
         "valkey": [*peer.command("valkey-9.1"), "--save", "", "--io-threads", "1"],

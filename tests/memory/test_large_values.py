@@ -11,8 +11,9 @@ from support.harness import eventually
 from support.resp import Connection, encode
 
 
-def test_pipelines_survive_any_split_and_a_restart(start_node):
-    node, draw = start_node("--appendonly", "yes"), seeds.generator(1)
+@pytest.mark.parametrize("io_uring", ["auto", "no"])
+def test_pipelines_survive_any_split_and_a_restart(start_node, io_uring):
+    node, draw = start_node("--io-uring", io_uring, "--appendonly", "yes"), seeds.generator(1)
     commands, wanted, stored = [], [], {}
     for size in [32_700, 32_768, 40_000, 65_500, 65_536, 100_000, 1_000_000, MIB, 3_000_000] * 3:
         value = draw.randbytes(size)

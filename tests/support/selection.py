@@ -31,7 +31,7 @@ SLOW_FILES = [
 PRIVILEGED = ("deploy/test_netns.py", "long/drill_netns.py",
               "deploy/test_docker.py::test_what_is_kept_belongs_to_the_server")
 # Skips that depend on the host, and that no installation can avoid.
-HOST_LIMITS = ("has no query threads", "may raise its limits", "port 9121", "mount", "/dev/net/tun")
+HOST_LIMITS = ("io_uring", "has no query threads", "may raise its limits", "port 9121", "mount", "/dev/net/tun")
 FROM_CONDA = ("helm is not installed", "Redis 8.8", "redis-8.8")
 
 

@@ -37,7 +37,7 @@ def ring_threads(node):
 
 
 def has_io_uring(node):
-    return "The tier reads without io_uring" not in node.log
+    return node.info("server")["multiplexing_api"] == "io_uring"
 
 
 def test_the_ring_reads_small_values_and_leaves_failures_to_the_threads(start_faulty):

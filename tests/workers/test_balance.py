@@ -45,12 +45,12 @@ def keep_busy(connection, key, is_done):
     assert [connection.read() for _ in range(4)][3] == count + 2
 
 
-@pytest.mark.parametrize("transport", ["tcp", "tls"])
+@pytest.mark.parametrize("transport", ["io_uring", "epoll", "tls"])
 def test_busy_connections_spread_over_the_workers(start_node, folder, transport):
     tls_port = free_port()
     tls = ["--tls-port", tls_port, "--tls-auth-clients", "no", *Authority(pathlib.Path(folder)).server_options()] \
         if transport == "tls" else []
-    node = start_node("--io-threads", 2, *tls)
+    node = start_node("--io-threads", 2, "--io-uring", "auto" if transport == "io_uring" else "no", *tls)
     node.call("ACL", "SETUSER", "app", "on", ">secret", "~k*", "+@all")
     opened = [connect(tls_port if tls else node.port, bool(tls)) for _ in range(10)]
     busy = [connection for connection in opened if about(connection)["io-thread"] == "1"][:5]

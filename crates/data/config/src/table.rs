@@ -172,7 +172,7 @@ settings! {
     // The process.
     /// Number of worker threads; 0 uses three for every four cores.
     io_threads: u32 = "io-threads", "0" => row(Int(0, 128)).at_start();
-    /// `no` forbids `io_uring`, which only a tier uses.
+    /// Use `io_uring` for clients, which saves system calls. `auto`: if the kernel allows it.
     io_uring: &'static str = "io-uring", "auto" => row(Choice(&["auto", "yes", "no"])).at_start();
     /// Whether I/O threads also read; in Slotward they always do.
     io_threads_do_reads: bool = "io-threads-do-reads", "yes" => row(Bool).at_start().stored();

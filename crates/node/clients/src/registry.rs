@@ -710,6 +710,8 @@ pub struct Clients {
     pub pending_count: AtomicUsize,
     /// The connections beyond `maxclients`.
     pub reserved: Arc<ReservedConnections>,
+    /// Whether workers serve connections through `io_uring`.
+    pub uses_io_uring: AtomicBool,
 }
 
 impl Clients {

@@ -179,7 +179,7 @@ impl Worker {
         for _ in 0..2 {
             let slice_count = self.slice_count.get();
             tokio::task::yield_now().await;
-            // One round executes new commands; the next writes their replies.
+            // One round executes new commands; the next submits their replies to the ring.
             RoundEnd::default().await;
             RoundEnd::default().await;
             if self.slice_count.get() == slice_count {

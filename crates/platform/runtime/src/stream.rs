@@ -1,5 +1,6 @@
 //! A socket: TCP, with or without TLS, or Unix.
 
+use std::future::poll_fn;
 use std::io;
 use std::net::SocketAddr;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, RawFd};
@@ -7,6 +8,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use slotward_tls::{Session, TlsSocket};
+use slotward_uring::Ring;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// The remote end of a connection.
@@ -34,6 +36,8 @@ pub enum AcceptedSocket {
 pub enum Stream {
     /// Over TCP.
     Tcp(tokio::net::TcpStream),
+    /// Over TCP, through the worker's `io_uring`.
+    Ring(slotward_uring::Socket),
     /// Over a Unix socket.
     Unix(tokio::net::UnixStream),
     /// Over TLS. Boxed to keep the enum small.
@@ -49,10 +53,13 @@ impl AcceptedSocket {
         }
     }
 
-    /// Hands the socket to the runtime of the calling thread.
-    pub fn into_stream(self) -> io::Result<Stream> {
+    /// Hands the socket to the runtime of the calling thread, or to its ring.
+    pub fn into_stream(self, ring: Option<&Ring>) -> io::Result<Stream> {
         Ok(match self {
-            AcceptedSocket::Tcp(stream, _) => Stream::Tcp(tokio::net::TcpStream::from_std(stream)?),
+            AcceptedSocket::Tcp(stream, _) => match ring {
+                Some(ring) => Stream::Ring(ring.adopt(stream)),
+                None => Stream::Tcp(tokio::net::TcpStream::from_std(stream)?),
+            },
             AcceptedSocket::Unix(stream, _) => {
                 Stream::Unix(tokio::net::UnixStream::from_std(stream)?)
             }
@@ -79,11 +86,30 @@ impl AcceptedSocket {
 }
 
 impl Stream {
-    /// Detaches the socket from this thread. The socket is closed on failure.
-    pub fn into_accepted(self, peer: &Peer) -> io::Result<AcceptedSocket> {
+    /// Detaches the socket from its ring, if any. Bytes the ring already received are appended to
+    /// `unread`.
+    pub async fn leave_ring(self, unread: &mut Vec<u8>) -> io::Result<Stream> {
+        let Stream::Ring(socket) = self else { return Ok(self) };
+        let (stream, received) = socket.detach().await;
+        unread.extend_from_slice(&received);
+        tokio::net::TcpStream::from_std(stream).map(Stream::Tcp)
+    }
+
+    /// Detaches the socket from this thread, like [`Stream::leave_ring`]. The socket is closed on
+    /// failure.
+    pub async fn into_accepted(
+        self,
+        peer: &Peer,
+        unread: &mut Vec<u8>,
+    ) -> io::Result<AcceptedSocket> {
         Ok(match (self, peer) {
             (Stream::Tcp(stream), Peer::Tcp(peer)) => {
                 AcceptedSocket::Tcp(stream.into_std()?, *peer)
+            }
+            (Stream::Ring(socket), Peer::Tcp(peer)) => {
+                let (stream, received) = socket.detach().await;
+                unread.extend_from_slice(&received);
+                AcceptedSocket::Tcp(stream, *peer)
             }
             (Stream::Tls(stream), Peer::Tcp(peer)) => {
                 let (stream, session) = stream.into_parts();
@@ -104,6 +130,7 @@ impl Stream {
     ) -> Poll<io::Result<()>> {
         match self {
             Stream::Tcp(stream) => Pin::new(stream).poll_read(context, buffer),
+            Stream::Ring(socket) => socket.poll_read(context, buffer),
             Stream::Unix(stream) => Pin::new(stream).poll_read(context, buffer),
             Stream::Tls(stream) => stream.poll_read(context, buffer),
         }
@@ -114,6 +141,7 @@ impl Stream {
     pub fn try_write(&self, bytes: &[u8]) -> io::Result<usize> {
         match self {
             Stream::Tcp(stream) => stream.try_write(bytes),
+            Stream::Ring(socket) => socket.try_write(bytes),
             Stream::Unix(stream) => stream.try_write(bytes),
             Stream::Tls(stream) => stream.try_write(bytes),
         }
@@ -123,17 +151,18 @@ impl Stream {
     pub fn try_write_vectored(&self, parts: &[io::IoSlice<'_>]) -> io::Result<usize> {
         match self {
             Stream::Tcp(stream) => stream.try_write_vectored(parts),
+            Stream::Ring(socket) => socket.try_write_vectored(parts),
             Stream::Unix(stream) => stream.try_write_vectored(parts),
             Stream::Tls(stream) => stream.try_write(&parts[0]),
         }
     }
 
-    /// The raw socket, if writes go to it directly (no TLS), so any thread may write.
+    /// The raw socket, if writes go to it directly (no TLS or ring), so any thread may write.
     pub fn plain_socket(&self) -> Option<BorrowedFd<'_>> {
         match self {
             Stream::Tcp(stream) => Some(stream.as_fd()),
             Stream::Unix(stream) => Some(stream.as_fd()),
-            Stream::Tls(_) => None,
+            Stream::Ring(_) | Stream::Tls(_) => None,
         }
     }
 
@@ -141,6 +170,10 @@ impl Stream {
     pub fn try_read(&self, buffer: &mut [u8]) -> io::Result<usize> {
         match self {
             Stream::Tcp(stream) => stream.try_read(buffer),
+            Stream::Ring(socket) => {
+                let mut buffer = ReadBuf::new(buffer);
+                socket.try_read(&mut buffer).map(|()| buffer.filled().len())
+            }
             Stream::Unix(stream) => stream.try_read(buffer),
             Stream::Tls(stream) => stream.try_read(buffer),
         }
@@ -150,6 +183,7 @@ impl Stream {
     pub async fn readable(&self) -> io::Result<()> {
         match self {
             Stream::Tcp(stream) => stream.readable().await,
+            Stream::Ring(socket) => poll_fn(|context| socket.poll_readable(context).map(Ok)).await,
             Stream::Unix(stream) => stream.readable().await,
             Stream::Tls(stream) => stream.readable().await,
         }
@@ -159,6 +193,7 @@ impl Stream {
     pub fn poll_writable(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self {
             Stream::Tcp(stream) => stream.poll_write_ready(context),
+            Stream::Ring(socket) => socket.poll_writable(context).map(Ok),
             Stream::Unix(stream) => stream.poll_write_ready(context),
             Stream::Tls(stream) => stream.socket().poll_write_ready(context),
         }
@@ -168,6 +203,7 @@ impl Stream {
     pub async fn writable(&self) -> io::Result<()> {
         match self {
             Stream::Tcp(stream) => stream.writable().await,
+            Stream::Ring(_) => poll_fn(|context| self.poll_writable(context)).await,
             Stream::Unix(stream) => stream.writable().await,
             Stream::Tls(stream) => stream.socket().writable().await,
         }
@@ -193,6 +229,7 @@ impl Stream {
     pub fn with_socket<T>(&self, action: impl FnOnce(BorrowedFd<'_>) -> T) -> T {
         match self {
             Stream::Tcp(stream) => action(stream.as_fd()),
+            Stream::Ring(socket) => socket.inspect(|stream| action(stream.as_fd())),
             Stream::Unix(stream) => action(stream.as_fd()),
             Stream::Tls(stream) => action(stream.socket().as_fd()),
         }
@@ -208,6 +245,9 @@ impl Stream {
     pub fn addresses(&self) -> io::Result<(SocketAddr, SocketAddr)> {
         match self {
             Stream::Tcp(stream) => Ok((stream.peer_addr()?, stream.local_addr()?)),
+            Stream::Ring(socket) => {
+                socket.inspect(|stream| Ok((stream.peer_addr()?, stream.local_addr()?)))
+            }
             Stream::Tls(stream) => {
                 Ok((stream.socket().peer_addr()?, stream.socket().local_addr()?))
             }

@@ -20,7 +20,7 @@ use crate::connection::{CloseReason, Conn};
 use crate::output::delay::Point;
 use crate::output::replica_lag;
 use crate::output::replies::Replies;
-use crate::output::writing::{self, REPLY_FLUSH_BYTES};
+use crate::output::writing::{self, REPLY_FLUSH_BYTES, WriteTiming};
 use crate::pipeline::admission::Admission;
 use crate::pipeline::context::{Attempt, ExecutionContext, Flow, Wait};
 use crate::pipeline::parked;
@@ -478,7 +478,7 @@ impl<'b> Batch<'b> {
             self.conn.session.mailbox().drain_into(self.scratch.reply.buffer_mut());
         }
         let replies = Replies::of(&self.scratch.reply);
-        writing::write(self.worker, stream, self.conn, replies).await?;
+        writing::write(self.worker, stream, self.conn, replies, WriteTiming::Immediately).await?;
         self.scratch.reply.truncate(0);
         self.query_replies = None;
         writing::pace(self.worker, stream, self.conn).await
@@ -499,7 +499,14 @@ impl<'b> Batch<'b> {
             && !self.conn.output.awaits_in_sync
         {
             // Clear the pending-reply state as a flush would: a handover does not wait for queries.
-            return writing::write(self.worker, stream, self.conn, Replies::default()).await;
+            return writing::write(
+                self.worker,
+                stream,
+                self.conn,
+                Replies::default(),
+                WriteTiming::Immediately,
+            )
+            .await;
         }
         self.flush().await?;
         self.query_replies = Some(QueryReplies { bytes: 0, since: now });

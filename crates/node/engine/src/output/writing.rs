@@ -2,7 +2,7 @@
 //!
 //! Small replies are deferred until the worker has executed all connections ready in this round.
 //! Waking a sleeping client process costs more than a few commands, and back-to-back writes need
-//! only one wakeup.
+//! only one wakeup. With `io_uring`, the deferred writes share one system call.
 //!
 //! **Invariant:** replies leave in the order of the commands, and only while the role under which
 //! the commands were executed still holds.
@@ -26,6 +26,15 @@ pub(crate) const REPLY_FLUSH_BYTES: usize = 128 << 10;
 /// Larger replies are written immediately: a wakeup is cheap compared with copying them.
 const DEFERRED_BYTES_MAX: usize = 16 << 10;
 
+/// When replies are handed to the kernel.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum WriteTiming {
+    /// Before any other connection runs, unless the replies wait for the disk or for replicas.
+    Immediately,
+    /// Batched with the replies of the other ready connections.
+    RoundEnd,
+}
+
 /// Writes a finished batch's replies, and returns its buffers to the pool before waiting.
 pub async fn finish_batch(
     worker: &Rc<Worker>,
@@ -39,7 +48,7 @@ pub async fn finish_batch(
         conn.session.mailbox().drain_into(scratch.reply.buffer_mut());
     }
     if scratch.reply.is_empty() || scratch.reply.bytes_after(0) > DEFERRED_BYTES_MAX {
-        write(worker, stream, conn, Replies::of(&scratch.reply)).await?;
+        write(worker, stream, conn, Replies::of(&scratch.reply), WriteTiming::Immediately).await?;
         drop(scratch);
         conn.output.reply_memory.set(0);
         return pace(worker, stream, conn).await;
@@ -52,8 +61,13 @@ pub async fn finish_batch(
     let replies = scratch.take_replies();
     drop(scratch);
     worker.deferred_replies.update(|count| count + 1);
-    RoundEnd::default().await;
-    let written = write(worker, stream, conn, Replies::contiguous(&replies)).await;
+    // The ring defers to the end of the round by itself, but waking log readers should be deferred
+    // too.
+    if !matches!(stream, Stream::Ring(_)) || worker.node.replication.is_propagating() {
+        RoundEnd::default().await;
+    }
+    let written =
+        write(worker, stream, conn, Replies::contiguous(&replies), WriteTiming::RoundEnd).await;
     worker.deferred_replies.update(|count| count - 1);
     written?;
     worker.recycle_replies(replies);
@@ -81,6 +95,7 @@ pub(crate) async fn write(
     stream: &Stream,
     conn: &mut Conn,
     replies: Replies<'_>,
+    timing: WriteTiming,
 ) -> Result<(), CloseReason> {
     let node = &worker.node;
     node.replication.wake();
@@ -119,7 +134,13 @@ pub(crate) async fn write(
     if conn.output.buffer.is_some() {
         return output_buffer::enqueue(worker, stream, conn, replies.parts(0), reply_role);
     }
-    let written = match replies.try_write(stream) {
+    let written = match stream {
+        Stream::Ring(socket) if timing == WriteTiming::RoundEnd => {
+            socket.write_batched(replies.buffer).await
+        }
+        _ => replies.try_write(stream),
+    };
+    let written = match written {
         Ok(written) => written,
         Err(error) if error.kind() == io::ErrorKind::WouldBlock => 0,
         Err(error) if outlives_peer(conn, &error) => return Ok(()),
@@ -153,8 +174,18 @@ pub async fn deliver_pushes(
     while mailbox.has_messages() {
         let mut scratch = worker.take_scratch();
         mailbox.copy_to(scratch.reply.buffer_mut(), REPLY_FLUSH_BYTES);
-        let written = stream.try_write(scratch.reply.as_bytes());
-        drop(scratch);
+        let written = match stream {
+            Stream::Ring(socket) if scratch.reply.len() <= DEFERRED_BYTES_MAX => {
+                let written = socket.write_batched(scratch.reply.as_bytes());
+                drop(scratch);
+                written.await
+            }
+            _ => {
+                let written = stream.try_write(scratch.reply.as_bytes());
+                drop(scratch);
+                written
+            }
+        };
         match written {
             Ok(count) => {
                 worker.stats.writes.add(1);

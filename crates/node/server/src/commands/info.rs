@@ -316,7 +316,10 @@ const SERVER: &[Field] = &[
     ("os", |info| info.live.machine.os.as_str().into()),
     ("arch_bits", |_| usize::BITS.into()),
     ("monotonic_clock", |_| "POSIX clock_gettime".into()),
-    ("multiplexing_api", |_| "epoll".into()),
+    ("multiplexing_api", |info| {
+        if info.node.clients.uses_io_uring.load(Ordering::Relaxed) { "io_uring" } else { "epoll" }
+            .into()
+    }),
     ("atomicvar_api", |_| "c11-builtin".into()),
     ("gcc_version", |_| "0.0.0".into()),
     ("process_id", |_| std::process::id().into()),

@@ -34,6 +34,7 @@ use slotward_engine::worker::{Access, PooledScratch, Worker};
 use slotward_resp::{CommandDecoder, Span};
 use slotward_runtime::clock;
 use slotward_runtime::stream::{AcceptedSocket, Peer, Stream, poll_read_vec};
+use slotward_uring::Ring;
 use tokio::io::AsyncReadExt;
 use tokio::time::timeout;
 
@@ -119,8 +120,9 @@ pub(crate) async fn serve(
     worker: Rc<Worker>,
     accepted: (AcceptedSocket, Access),
     limiter: Rc<ConnectionLimiter>,
+    ring: Option<Ring>,
 ) {
-    let run = match open(worker, accepted, limiter).await {
+    let run = match open(worker, accepted, limiter, ring).await {
         Some(connection) => connection.run(),
         None => return,
     };
@@ -132,12 +134,13 @@ async fn open(
     worker: Rc<Worker>,
     (accepted, access): (AcceptedSocket, Access),
     limiter: Rc<ConnectionLimiter>,
+    ring: Option<Ring>,
 ) -> Option<Connection> {
     limiter.acquire(&worker).await;
     let node = &worker.node;
     let peer = accepted.peer();
     node.clients.pending_count.fetch_sub(1, Ordering::Relaxed);
-    let stream = accepted.into_stream();
+    let stream = accepted.into_stream(ring.as_ref());
     let stream = stream
         .inspect_err(|error| tracing::warn!(%error, ?peer, "cannot serve a connection"))
         .ok()?;
@@ -214,7 +217,8 @@ impl Connection {
             Exit::Closed(end) => end,
             Exit::Evicted => CloseReason::Closed,
             Exit::Moved(destination) => {
-                return relocation::depart(&worker, (stream, input.buffer), conn, destination);
+                return relocation::depart(&worker, (stream, input.buffer), conn, destination)
+                    .await;
             }
         };
         if conn.output.buffer.is_some() && end != CloseReason::Dropped {
@@ -277,12 +281,25 @@ fn certificate_account(node: &Node, stream: &Stream) -> Option<Arc<Account>> {
     account
 }
 
-/// Hands the connection over for use as an inter-node link, such as replication.
-async fn hand_over(detached: DetachedConnection, takeover: TakeoverFn) {
-    // Keeps the socket open until the client is unregistered.
-    let detached = Rc::new(detached);
-    takeover(detached.clone()).await;
-    unregister(&detached.worker.node, &detached.client);
+/// Hands the connection over for use as an inter-node link, such as replication. Links do not use
+/// `io_uring`.
+async fn hand_over(mut detached: DetachedConnection, takeover: TakeoverFn) {
+    let node = detached.worker.node.clone();
+    let client = detached.client.clone();
+    // The socket is closed if it cannot be registered with the runtime.
+    client.detach_socket();
+    match detached.stream.leave_ring(&mut detached.unread).await {
+        Ok(stream) => {
+            client.set_socket(stream.as_raw_fd());
+            let detached = Rc::new(DetachedConnection { stream, ..detached });
+            takeover(detached.clone()).await;
+            unregister(&node, &client);
+        }
+        Err(error) => {
+            tracing::warn!(client = client.id, %error, "cannot serve a link");
+            unregister(&node, &client);
+        }
+    }
 }
 
 /// Unregisters the client. Call before closing the socket, since its descriptor may be reused

@@ -16,6 +16,7 @@ use slotward_engine::connection::relocation::{Invitation, MovedConnection};
 use slotward_engine::output::in_sync::WriteAcks;
 use slotward_engine::worker::{Job, Worker};
 use slotward_runtime::stream::Stream;
+use slotward_uring::Ring;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
@@ -50,9 +51,9 @@ pub(super) async fn try_reassign(worker: &Worker, conn: &mut Conn) -> Option<Des
 }
 
 /// Sends a reassigned connection to its new worker.
-pub(super) fn depart(
+pub(super) async fn depart(
     worker: &Worker,
-    (stream, unread): (Stream, Vec<u8>),
+    (stream, mut unread): (Stream, Vec<u8>),
     conn: Conn,
     destination: Destination,
 ) {
@@ -61,7 +62,7 @@ pub(super) fn depart(
     worker.subscribers.borrow_mut().unregister(client.id);
     // Any failure closes the socket, whose descriptor may be reused at once.
     client.detach_socket();
-    match stream.into_accepted(&client.peer) {
+    match stream.into_accepted(&client.peer, &mut unread).await {
         // The receiver is dropped only at shutdown.
         Ok(socket) => drop(destination.send(MovedConnection { socket, unread, caller, load })),
         Err(error) => abandon(&worker.node, caller, &error),
@@ -73,6 +74,7 @@ pub(super) async fn adopt(
     worker: Rc<Worker>,
     Invitation { client, ready, arrival }: Invitation,
     limiter: Rc<ConnectionLimiter>,
+    ring: Option<Ring>,
 ) {
     // An invitation that was given up may be for a client that is served here by now.
     if ready.is_closed() {
@@ -86,7 +88,7 @@ pub(super) async fn adopt(
     let Ok(MovedConnection { socket, unread, caller, load }) = arrival.await else {
         return worker.subscribers.borrow_mut().unregister_mailbox(&mailbox);
     };
-    let stream = match socket.into_stream() {
+    let stream = match socket.into_stream(ring.as_ref()) {
         Ok(stream) => stream,
         Err(error) => {
             worker.subscribers.borrow_mut().unregister_mailbox(&mailbox);

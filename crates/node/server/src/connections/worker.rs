@@ -1,7 +1,9 @@
 //! A worker thread: one runtime, its assigned connections, and the jobs sent to it.
 
+use std::io;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
 
 use anyhow::Context;
@@ -9,6 +11,7 @@ use slotward_engine::Node;
 use slotward_engine::connection::pubsub;
 use slotward_engine::worker::{Job, Worker};
 use slotward_runtime::threads::{pin_to_cpus, prefer_low_latency};
+use slotward_uring::Ring;
 use tokio::runtime::{LocalOptions, RuntimeMetrics};
 use tokio::sync::mpsc;
 
@@ -21,23 +24,54 @@ pub(crate) struct WorkerThread {
     pub(crate) metrics: RuntimeMetrics,
 }
 
-/// Starts the worker threads. The last one serves no connections: it
+/// Starts the worker threads and logs their I/O backend. The last one serves no connections: it
 /// applies the replication stream. They exit when the node shuts down.
 pub(crate) fn start_all(
     node: &Arc<Node>,
     inboxes: Vec<mpsc::UnboundedReceiver<Job>>,
 ) -> anyhow::Result<Vec<WorkerThread>> {
-    let start_one = |(index, inbox)| {
-        start(node, index, inbox).with_context(|| format!("cannot start worker {index}"))
-    };
-    inboxes.into_iter().enumerate().map(start_one).collect()
+    let uring_mode = node.live.load().settings.io_uring;
+    let mut threads = Vec::new();
+    let mut rings = 0;
+    let mut ring_error = None;
+    for (index, inbox) in inboxes.into_iter().enumerate() {
+        let wants_ring = uring_mode != "no" && index < node.worker_count();
+        let (thread, ring) = start(node, index, inbox, wants_ring)
+            .with_context(|| format!("cannot start worker {index}"))?;
+        threads.push(thread);
+        match ring {
+            Some(Ok(())) => rings += 1,
+            Some(Err(error)) => ring_error = Some(error),
+            None => {}
+        }
+    }
+    node.clients.uses_io_uring.store(rings > 0, Ordering::Relaxed);
+    match ring_error {
+        Some(error) if uring_mode == "yes" => anyhow::bail!(
+            "io-uring is yes, but the kernel refuses io_uring: {error}. It needs Linux 6.0, and the default rules \
+             of containers forbid it. Set io-uring to auto or no"
+        ),
+        Some(error) if rings > 0 => tracing::info!(
+            "Clients are served through io_uring by {rings} workers, and through epoll by the others: {error}"
+        ),
+        Some(error) => {
+            tracing::info!(
+                "Clients are served through epoll: the kernel refuses io_uring: {error}"
+            );
+        }
+        None if rings > 0 => tracing::info!("Clients are served through io_uring"),
+        None => tracing::info!("Clients are served through epoll"),
+    }
+    Ok(threads)
 }
 
+/// Starts one worker. Returns its thread and, if a ring was requested, the result of creating it.
 fn start(
     node: &Arc<Node>,
     index: usize,
     inbox: mpsc::UnboundedReceiver<Job>,
-) -> anyhow::Result<WorkerThread> {
+    wants_ring: bool,
+) -> anyhow::Result<(WorkerThread, Option<io::Result<()>>)> {
     let node = node.clone();
     // The caller waits for the worker to start.
     let (started_tx, started_rx) = std::sync::mpsc::sync_channel(1);
@@ -47,6 +81,7 @@ fn start(
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_io()
             .enable_time()
+            .on_thread_unpark(slotward_uring::reap)
             .build_local(LocalOptions::default());
         let runtime = match runtime {
             Ok(runtime) => runtime,
@@ -55,8 +90,10 @@ fn start(
         pin_to_cpus(&node.live.load().settings.server_cpulist);
         prefer_low_latency();
         runtime.block_on(async {
-            let _sent = started_tx.send(Ok(runtime.metrics()));
-            run(node.clone(), index, inbox).await;
+            let mut ring = None;
+            let outcome = wants_ring.then(|| Ring::start().map(|new_ring| ring = Some(new_ring)));
+            let _sent = started_tx.send(Ok((runtime.metrics(), outcome)));
+            run(node.clone(), index, inbox, ring).await;
         });
         // Dropping a suspended script would unlock its half-written keys, while other threads still
         // serve clients and take snapshots.
@@ -64,11 +101,16 @@ fn start(
             std::mem::forget(runtime);
         }
     })?;
-    let metrics = started_rx.recv()??;
-    Ok(WorkerThread { thread, metrics })
+    let (metrics, ring) = started_rx.recv()??;
+    Ok((WorkerThread { thread, metrics }, ring))
 }
 
-async fn run(node: Arc<Node>, index: usize, mut inbox: mpsc::UnboundedReceiver<Job>) {
+async fn run(
+    node: Arc<Node>,
+    index: usize,
+    mut inbox: mpsc::UnboundedReceiver<Job>,
+    ring: Option<Ring>,
+) {
     let worker = Worker::new(&node, index);
     let limiter = Rc::new(ConnectionLimiter::default());
     tokio::task::spawn_local(pubsub::run(worker.clone()));
@@ -87,13 +129,16 @@ async fn run(node: Arc<Node>, index: usize, mut inbox: mpsc::UnboundedReceiver<J
                     worker.clone(),
                     (accepted, access),
                     limiter.clone(),
+                    ring.clone().filter(|_| should_use_ring(&node)),
                 ));
             }
             Some(Job::Adopt(invitation)) => {
+                let ring = ring.clone().filter(|_| should_use_ring(&node));
                 tokio::task::spawn_local(relocation::adopt(
                     worker.clone(),
                     invitation,
                     limiter.clone(),
+                    ring,
                 ));
             }
             Some(Job::Run(task)) => {
@@ -102,6 +147,14 @@ async fn run(node: Arc<Node>, index: usize, mut inbox: mpsc::UnboundedReceiver<J
             None => return finish_round(&worker).await,
         }
     }
+}
+
+/// Whether a new connection should use `io_uring`, which pays off only with replies to batch.
+fn should_use_ring(node: &Node) -> bool {
+    // Tests use few connections, and should still exercise the ring.
+    const EPOLL_CLIENTS_PER_WORKER: usize = if cfg!(debug_assertions) { 0 } else { 2 };
+    node.clients.count() > EPOLL_CLIENTS_PER_WORKER * node.worker_count()
+        || node.live.load().settings.io_uring == "yes"
 }
 
 /// Lets connections flush pending replies, and replicas' links the writes that they are batching.

@@ -48,13 +48,8 @@ pub(super) fn start(settings: &Settings) -> io::Result<Option<Arc<FileQueue>>> {
     if !settings.tier_io_uring || settings.io_uring == "no" {
         return Ok(None);
     }
-    let mut ring = match FileRing::new() {
-        Ok(ring) => ring,
-        Err(error) => {
-            tracing::info!("The tier reads without io_uring, which the kernel refuses: {error}");
-            return Ok(None);
-        }
-    };
+    // The workers log why the kernel refuses.
+    let Ok(mut ring) = FileRing::new() else { return Ok(None) };
     let queue = ring.queue();
     let cpus = settings.bio_cpulist.clone();
     std::thread::Builder::new().name("tier-ring".into()).spawn(move || {

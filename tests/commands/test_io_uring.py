@@ -1,6 +1,10 @@
-"""Clients get every reply in order, however they split their input and however late they read."""
+"""Clients are served alike through io_uring and through epoll, and a kernel that refuses the first is told of."""
 
+import ctypes
+import errno
 import socket
+import struct
+import subprocess
 import threading
 from collections.abc import Callable
 
@@ -10,12 +14,36 @@ from support import harness
 from support.harness import HOST, Process, eventually
 from support.resp import Connection, Status, encode
 
+IO_URING_SETUP = 425
 StartNode = Callable[..., Process]
 
 
-@pytest.fixture
-def node(start_node: StartNode) -> Process:
-    return start_node("--io-threads", "1")
+def is_allowed() -> bool:
+    """Whether this kernel gives us a ring with a single issuer, as Linux 6.0 does."""
+    libc, parameters = ctypes.CDLL(None), ctypes.create_string_buffer(120)
+    struct.pack_into("I", parameters, 8, 1 << 12)
+    ring = libc.syscall(IO_URING_SETUP, 8, parameters)
+    return ring >= 0 and libc.close(ring) == 0
+
+
+def forbid_io_uring() -> None:
+    """For this process and its children, as the default rules of containers do."""
+    steps = [(0x20, 0, 0, 0), (0x15, 0, 1, IO_URING_SETUP), (0x06, 0, 0, 0x50000 | errno.EPERM),
+             (0x06, 0, 0, 0x7FFF0000)]
+    program = ctypes.create_string_buffer(b"".join(struct.pack("HBBI", *step) for step in steps))
+    libc, no_new_privileges, seccomp = ctypes.CDLL(None), 38, 22
+    assert libc.prctl(no_new_privileges, 1, 0, 0, 0) == 0
+    assert libc.prctl(seccomp, 2, struct.pack("HP", len(steps), ctypes.addressof(program)), 0, 0) == 0
+
+
+@pytest.fixture(params=["io_uring", "epoll"])
+def node(request: pytest.FixtureRequest, start_node: StartNode) -> Process:
+    if request.param == "io_uring" and not is_allowed():
+        pytest.skip("this kernel allows no io_uring")
+    node = start_node("--io-threads", "1", "--io-uring", "no" if request.param == "epoll" else "yes")
+    assert node.info("server")["multiplexing_api"] == request.param
+    assert node.log.count("Clients are served through") == 1 and f"through {request.param}" in node.log
+    return node
 
 
 def test_small_and_large_commands_take_turns(node: Process) -> None:
@@ -81,3 +109,18 @@ def test_a_client_becomes_a_replica(node: Process, start_node: StartNode) -> Non
     assert client.set("after", "2") and client.wait(1, 20_000) == 1
     assert node.call("CLIENT", "KILL", "TYPE", "replica") == 1
     eventually(lambda: node.info("stats")["sync_partial_ok"], "the replica to come back")
+
+
+def test_where_it_is_forbidden_auto_does_without_and_yes_does_not_start(folder: str) -> None:
+    refused = subprocess.run(harness.node(folder, "--io-uring", "yes").command, preexec_fn=forbid_io_uring,
+                             capture_output=True, text=True, timeout=60)
+    assert refused.returncode != 0 and "the kernel refuses io_uring" in refused.stdout + refused.stderr
+    node = harness.node(folder)
+    with open(node.log_path, "wb") as log:
+        node.process = subprocess.Popen(node.command, preexec_fn=forbid_io_uring, stdout=log, stderr=log)
+    try:
+        node.wait_ready()
+        assert node.info("server")["multiplexing_api"] == "epoll"
+        assert "served through epoll: the kernel refuses io_uring: Operation not permitted" in node.log
+    finally:
+        node.kill()
