@@ -90,22 +90,40 @@ fn try_swap(
     let b = &new_nodes[other];
     let group_a = chosen[one];
     let group_b = chosen[other];
+    if group_a == group_b || a == b {
+        return false;
+    }
     let cost_in = |domain: &FailureDomain, group: usize| domain.overlap(&groups[group]);
     let self_cost = |domain: &FailureDomain| domain.overlap(std::slice::from_ref(domain));
     // Each is in its group and counted there; after the exchange it would not be.
     let cost_before =
         cost_in(a, group_a) + cost_in(b, group_b) + 2 * a.overlap(std::slice::from_ref(b));
     let cost_after = cost_in(a, group_b) + cost_in(b, group_a) + self_cost(a) + self_cost(b);
-    let improves = group_a != group_b && cost_after < cost_before;
+    let at = |group: usize, domain| groups[group].iter().rposition(|other| other == domain);
+    let at_a = at(group_a, a).expect("node is in its chosen group");
+    let at_b = at(group_b, b).expect("node is in its chosen group");
+    let exposure_before = exposure([&groups[group_a], &groups[group_b]]);
+    let [to_a, to_b] = groups.get_disjoint_mut([group_a, group_b]).expect("the groups differ");
+    std::mem::swap(&mut to_a[at_a], &mut to_b[at_b]);
+    // Overlap alone cannot tell a shard that is all in one zone from a larger one that is not.
+    let improves = (exposure([to_a, to_b]), cost_after) < (exposure_before, cost_before);
     if improves {
-        let at = |group: usize, domain| groups[group].iter().rposition(|other| other == domain);
-        let at_a = at(group_a, a);
-        let at_b = at(group_b, b);
-        groups[group_a][at_a.expect("node is in its chosen group")] = b.clone();
-        groups[group_b][at_b.expect("node is in its chosen group")] = a.clone();
         chosen.swap(one, other);
+    } else {
+        std::mem::swap(&mut to_a[at_a], &mut to_b[at_b]);
     }
     improves
+}
+
+/// How many of these groups would be lost with a single zone, and how many with a single host.
+fn exposure(groups: [&[FailureDomain]; 2]) -> (usize, usize) {
+    let count = |name: fn(&FailureDomain) -> &str| {
+        let is_confined = |group: &&[FailureDomain]| {
+            group.iter().all(|it| !name(it).is_empty() && name(it) == name(&group[0]))
+        };
+        groups.into_iter().filter(is_confined).count()
+    };
+    (count(|it| &it.zone), count(|it| &it.host))
 }
 
 #[cfg(test)]
@@ -135,6 +153,21 @@ mod tests {
         ] {
             let groups = groups.iter().map(|group| domains(group)).collect();
             assert_eq!(place(domains(new_nodes), groups), want, "{why}");
+        }
+    }
+
+    #[test]
+    fn no_shard_is_left_in_the_zone_that_has_most_nodes() {
+        for masters in ["a1,b1,c1", "b1,a1,c1", "b1,c1,a1"].map(domains) {
+            for (b, c) in (0..8).flat_map(|b| (0..8).map(move |c| (b, c))).filter(|(b, c)| b != c) {
+                let mut words = ["a1"; 8];
+                words[b] = "b1";
+                words[c] = "c1";
+                let replicas = domains(&words.join(","));
+                let chosen = place(replicas, masters.iter().map(|one| vec![one.clone()]).collect());
+                let in_a = masters.iter().position(|master| master.zone == "a").unwrap();
+                assert!(chosen[b] == in_a || chosen[c] == in_a, "{words:?}: {chosen:?}");
+            }
         }
     }
 
