@@ -80,8 +80,14 @@ def on_disk(node):
     """Numbers whose values are on the disk: a later write has pushed them out of the buffers."""
     numbers = offloaded(node, range(KEYS))
     assert write(Client(node), range(KEYS, KEYS + 1000)) == []
-    eventually(lambda: not tier_info(node)["queued_bytes"], "the writes")
+    eventually(lambda: has_free_memory(node) and not tier_info(node)["queued_bytes"], "the writes")
     return [n for n in numbers if n % 10]
+
+
+def has_free_memory(node):
+    """Whether offloading has caught up. Until then, a write would rightly wait for a hung disk."""
+    memory = node.info("memory")
+    return memory["used_memory"] - memory["mem_not_counted_for_evict"] < 0.95 * memory["maxmemory"]
 
 
 def digest(node):
