@@ -186,13 +186,14 @@ def test_what_a_drill_cannot_do_is_said(running):
 
 @pytest.mark.real_timing
 def test_a_hook_is_used_in_place_of_signals(running, folder):
-    """What a drill of containers does, with a script that knows the processes of this one."""
+    """What a drill of containers does, with a script that knows the processes of this one. It returns before the
+    node has stopped, as `kill` does on a busy machine."""
     script = os.path.join(folder, "hook")
     with open(script, "w") as file:
         file.write('#!/bin/sh\necho "$1 $2" >> "$0.said"\n'
                    'pid=$(cat "$0.pid" 2>/dev/null ||'
                    ' redis-cli -p "${2##*:}" INFO server | sed -n "s/process_id:\\([0-9]*\\).*/\\1/p")\n'
-                   'case $1 in\n freeze) echo "$pid" > "$0.pid"; kill -STOP "$pid";;\n'
+                   'case $1 in\n freeze) echo "$pid" > "$0.pid"; (sleep 0.2; kill -STOP "$pid") & ;;\n'
                    ' thaw) kill -CONT "$pid";;\n *) exit 1;;\nesac\n')
     os.chmod(script, 0o755)
     seed = f"{HOST}:{running['port']}"
@@ -201,6 +202,8 @@ def test_a_hook_is_used_in_place_of_signals(running, folder):
     said = open(script + ".said").read().split()
     assert said[::2] == ["freeze", "thaw"] and said[1] == said[3], said
     assert "loss report" in out and "cells of" in out
+    with redis.RedisCluster(HOST, running["port"]) as cluster:
+        assert not list(cluster.scan_iter("drill:*:ghost", count=1000)), "a write for the frozen node came too early"
 
 
 def test_an_interrupted_drill_leaves_nobody_frozen(running):

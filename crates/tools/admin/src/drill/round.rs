@@ -1,12 +1,13 @@
 //! One round of a drill: wait for readiness, write, inject the fault, observe, heal, read back.
 
-use std::thread::JoinHandle;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, ensure};
+use slotward_admin_client::client::Client;
 use slotward_admin_client::progress::Progress;
 use slotward_admin_cluster::process::wait_until;
 use slotward_admin_cluster::status::{Report, ShardReport, Source};
+use slotward_resp::encode_command;
 
 use super::Fault;
 use super::load::{Load, LoadConfig, ShardTarget, WriterOutcome};
@@ -76,6 +77,7 @@ impl EventLog {
 /// A round's raw results.
 struct Observations {
     writers: Vec<WriterOutcome>,
+    probes_sent: u64,
     probes_executed: u64,
     losses: Vec<Loss>,
     recovery_time: Option<Duration>,
@@ -103,18 +105,18 @@ impl Drill {
         self.await_writes(&load)?;
         std::thread::sleep(WARM_UP);
 
-        let probes = FencingProbes::prepare(self, &fault_plan, &run_id)?;
+        let mut probes = FencingProbes::prepare(self, &fault_plan, &run_id)?;
         let mut event_log =
             EventLog { fault_at: Instant::now(), events: Vec::new(), problems: Vec::new() };
         progress.waiting(&format!("round {number}: {}", self.fault.name()));
         let stop_outcome = self.inject(&mut fault_plan, &mut event_log);
-        let probes = probes.send();
         let mut recovered =
             self.wait_for_failover(&load, &fault_plan, &mut event_log, stop_outcome.is_ok());
         let stop_outcome = stop_outcome.unwrap_or_else(|error| {
             event_log.problems.push(format!("{error:#}"));
             StopOutcome::default()
         });
+        probes.send(recovered);
         let healed_at = Instant::now();
         self.heal(&mut fault_plan, &mut event_log)?;
         progress.waiting("waiting for full recovery");
@@ -128,7 +130,7 @@ impl Drill {
                 event_log.problems.push(format!("{error:#}"));
             }
         }
-        let executed = probes.count_executed(healed_at);
+        let (probes_sent, probes_executed) = probes.count();
         let losses = self.losses(&fault_plan);
         std::thread::sleep(WARM_UP);
         let fault = event_log.fault_at;
@@ -137,7 +139,8 @@ impl Drill {
 
         let observed = Observations {
             writers,
-            probes_executed: executed,
+            probes_sent,
+            probes_executed,
             losses,
             recovery_time,
             stop_outcome,
@@ -185,7 +188,7 @@ impl Drill {
             lost_acknowledged: lost,
             reads_gone_backwards: backwards,
             contradictions,
-            writes_to_the_frozen: probes_sent(self.fault, fault_plan),
+            writes_to_the_frozen: observed.probes_sent,
             executed_by_the_thawed: observed.probes_executed,
             loss_reports: observed.losses,
             events: event_log.events,
@@ -491,15 +494,8 @@ fn first_ack_from_successor(
 /// Writes sent to a frozen master. It must not execute them when it resumes, since it has been
 /// replaced by then.
 struct FencingProbes {
-    clients: Vec<slotward_admin_client::client::Client>,
+    clients: Vec<Client>,
     key: String,
-}
-
-/// Fencing probes in flight.
-struct SentProbes(Vec<JoinHandle<Option<Instant>>>);
-
-fn probes_sent(fault: Fault, fault_plan: &FaultPlan) -> u64 {
-    if fault == Fault::Freeze && fault_plan.shard.is_some() { FENCING_PROBES as u64 } else { 0 }
 }
 
 impl FencingProbes {
@@ -525,23 +521,19 @@ impl FencingProbes {
         })
     }
 
-    fn send(self) -> SentProbes {
-        let send = |mut client: slotward_admin_client::client::Client| {
-            let key = self.key.clone();
-            std::thread::spawn(move || {
-                let reply = client.call(&["SET", &key, "executed", "EX", "60"]);
-                reply.is_ok().then(Instant::now)
-            })
-        };
-        SentProbes(self.clients.into_iter().map(send).collect())
+    /// Sends the writes if another node has taken over. An earlier one could arrive while the node is
+    /// still running, since a signal does not stop its threads at once. The node could then execute
+    /// it under its lease, and send the reply after it resumes.
+    fn send(&mut self, is_replaced: bool) {
+        let mut request = Vec::new();
+        encode_command(&mut request, ["SET", &self.key, "executed", "EX", "60"].map(str::as_bytes));
+        self.clients.retain_mut(|client| is_replaced && client.send(&request).is_ok());
     }
-}
 
-impl SentProbes {
-    /// Counts the writes acknowledged after the node resumed. An earlier reply means that the write
-    /// arrived before all of the node's threads had stopped.
-    fn count_executed(self, thawed_at: Instant) -> u64 {
-        let acknowledged = self.0.into_iter().filter_map(|thread| thread.join().ok().flatten());
-        acknowledged.filter(|at| *at >= thawed_at).count() as u64
+    /// Waits for the replies. Returns how many writes were sent, and how many were acknowledged.
+    fn count(self) -> (u64, u64) {
+        let sent = self.clients.len();
+        let executed = self.clients.into_iter().filter_map(|mut client| client.receive().ok());
+        (sent as u64, executed.count() as u64)
     }
 }
