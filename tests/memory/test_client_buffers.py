@@ -118,3 +118,22 @@ def test_a_client_that_is_disconnected_for_its_transaction_is_told_why(cache, co
 
     replies = (queue(client) for _ in range(12) for client in clients)
     assert b"'maxmemory-clients'" in next(reply for reply in replies if isinstance(reply, Error))
+
+
+def test_buffers_that_workers_keep_take_no_memory_from_the_data(start_node):
+    node = start_node("--save", "", "--maxmemory", "32mb", "--io-threads", 12)
+    node.call("RPUSH", "list", *[b"x" * 1000] * 120)
+
+    def counted():
+        memory = node.info("memory")
+        return memory["used_memory"] - memory["mem_not_counted_for_evict"]
+
+    with contextlib.ExitStack() as stack:
+        clients = [stack.enter_context(contextlib.closing(Connection(node.port))) for _ in range(48)]
+        for client in clients:
+            client.call("PING")
+        before = counted()
+        for client in clients:
+            client.send_all([("LRANGE", "list", 0, -1)] * 2)
+        assert all(len(client.read()) == 120 for client in clients * 2)
+        assert counted() - before < MIB

@@ -59,7 +59,8 @@ struct State {
     input: Vec<u8>,
     ends: Vec<usize>,
     scanner: ReplyScanner,
-    input_memory: WorkingMemory,
+    /// The memory of `queued`, `output` and `input`.
+    memory: WorkingMemory,
     waker: Option<Waker>,
     was_used: bool,
     is_half_closed: bool,
@@ -160,6 +161,10 @@ impl State {
         self.waker.take().into_iter().for_each(Waker::wake);
     }
 
+    fn measure(&mut self) {
+        self.memory.set(self.queued.capacity() + self.output.capacity() + self.input.capacity());
+    }
+
     fn read(
         &mut self,
         stream: &mut Stream,
@@ -168,7 +173,7 @@ impl State {
     ) -> io::Result<()> {
         loop {
             self.input.reserve(read_bytes);
-            self.input_memory.set(self.input.capacity());
+            self.measure();
             match poll_read_vec(stream, context, &mut self.input)? {
                 Poll::Pending => return Ok(()),
                 Poll::Ready(0) => return Err(io::Error::other("it closed the connection")),
@@ -221,6 +226,7 @@ impl State {
                 std::mem::swap(&mut self.output, &mut self.queued);
                 self.written = 0;
                 self.queued_count = 0;
+                self.measure();
             }
             if self.output.is_empty() {
                 if self.is_half_closed {
