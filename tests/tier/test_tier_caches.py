@@ -170,3 +170,21 @@ def test_a_large_value_displaces_few_keys_of_a_full_cache(start_node):
     for number in range(30):
         client.check("SET", f"large:{number}", value(number, 200_000))
     assert client.call("DBSIZE") > 0.9 * keys
+
+
+def test_a_restart_keeps_the_same_values_in_memory(start_node):
+    node = start_node(*tiered(16))
+    client, hot = Client(node), range(500)
+    # Long keys take half of the memory, and most of them come last in a snapshot.
+    assert tier.write(client, range(8000), size=2000, prefix=b"x" * 1000) == []
+    assert tier.write(client, hot, size=2000) == []
+
+    def is_warm():
+        tier.check(client, hot, size=2000)
+        return len(tier.offloaded(node, hot)) < 10
+    eventually(is_warm, "the hot values to be in memory")
+    client.check("SAVE")
+    node.kill()
+    node.start()
+    eventually(lambda: not node.info("persistence")["loading"], "loading")
+    assert len(tier.offloaded(node, hot)) < 100

@@ -43,6 +43,12 @@ pub trait Tiering: Send + Sync {
     /// The state of memory.
     fn free_memory(&self) -> FreeMemory;
 
+    /// Whether memory stays above its limit once the queued values have been written.
+    fn is_above_limit(&self) -> bool;
+
+    /// Counts the key with this hash as used often.
+    fn mark_as_hot(&self, hash: u64);
+
     /// Whether a read should bring the value of the key with this hash back into memory.
     fn should_promote(&self, key: &SampledKey<'_>, hash: u64) -> bool;
 }

@@ -35,6 +35,11 @@ pub enum RdbItem {
 }
 
 impl RawEntries {
+    /// The size of the buffer.
+    pub fn memory_bytes(&self) -> usize {
+        self.bytes.capacity()
+    }
+
     /// Returns a reader that yields the entries, then [`Event::End`].
     pub fn into_reader(
         self,

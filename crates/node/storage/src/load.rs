@@ -8,7 +8,7 @@ use std::sync::mpsc::{self, Receiver, SyncSender, TrySendError};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use slotward_engine::hooks::tier::Spill;
+use slotward_engine::hooks::tier::{Placement, Spill};
 use slotward_engine::node::capacity::CapacityError;
 use slotward_engine::node::live::LiveSettings;
 use slotward_engine::state::loading::LoadProgress;
@@ -18,6 +18,7 @@ use slotward_rdb::{
 };
 use slotward_runtime::clock;
 use slotward_runtime::threads::Yielder;
+use slotward_runtime::working_memory::WorkingMemory;
 use slotward_types::{ReplId, ReplOffset, Slot, UnixMillis};
 use smallvec::SmallVec;
 
@@ -189,8 +190,24 @@ fn read<R: Read>(
     Ok((metadata, source, rest))
 }
 
+/// Where entries go.
+#[derive(Clone, Copy)]
+struct Destination {
+    db: DbIndex,
+    /// Set if their values return to where they were.
+    placement: Option<Placement>,
+}
+
+/// Undecoded entries.
+struct Chunk {
+    to: Destination,
+    entries: RawEntries,
+    /// No values are offloaded for it.
+    memory: WorkingMemory,
+}
+
 /// The queue of a helper thread.
-type HelperQueue = SyncSender<(DbIndex, RawEntries)>;
+type HelperQueue = SyncSender<Chunk>;
 
 struct Loader<'l> {
     keyspace: &'l Keyspace,
@@ -236,7 +253,7 @@ impl<'l> Loader<'l> {
         metadata: &mut RdbMetadata,
         helpers: &[HelperQueue],
     ) -> Result<(), LoadError> {
-        let mut db = DbIndex(0);
+        let mut to = Destination { db: DbIndex(0), placement: None };
         let mut last_helper = 0;
         let mut yielder = Yielder::new();
         loop {
@@ -249,17 +266,25 @@ impl<'l> Loader<'l> {
             }
             match next.map_err(|error| LoadError::Rdb { error, position })? {
                 RdbItem::RawEntries(entries) => {
-                    if let Some(entries) = try_dispatch(helpers, &mut last_helper, db, entries) {
+                    let mut memory = WorkingMemory::default();
+                    memory.set(entries.memory_bytes());
+                    let chunk = Chunk { to, entries, memory };
+                    if let Some(chunk) = try_dispatch(helpers, &mut last_helper, chunk) {
                         // All helpers are busy.
-                        self.load_chunk(db, entries)?;
+                        self.load_chunk(chunk)?;
                     }
                 }
                 RdbItem::Event(Event::Select(number)) => {
                     let index = u16::try_from(number).ok();
                     let index = index.filter(|number| *number < self.keyspace.databases());
-                    db = DbIndex(index.ok_or(LoadError::NoSuchDatabase(number))?);
+                    to.db = DbIndex(index.ok_or(LoadError::NoSuchDatabase(number))?);
                 }
-                RdbItem::Event(Event::Entry(entry)) => self.insert(db, &mut vec![entry]),
+                RdbItem::Event(Event::Aux { name, value }) if name == Placement::AUX.as_bytes() => {
+                    let data_bytes = metadata.aux.get("used-mem").and_then(|it| it.parse().ok());
+                    let spill = self.spill.as_ref().zip(data_bytes);
+                    to.placement = spill.and_then(|(spill, bytes)| spill.placement(&value, bytes));
+                }
+                RdbItem::Event(Event::Entry(entry)) => self.insert(to, &mut vec![entry]),
                 RdbItem::Event(Event::End) => return Ok(()),
                 RdbItem::Event(event) => self.on_part_event(event, metadata)?,
             }
@@ -313,19 +338,20 @@ impl<'l> Loader<'l> {
     }
 
     /// Loads chunks until the queue closes or any thread fails.
-    fn run_helper(&self, chunks: &Receiver<(DbIndex, RawEntries)>) {
-        for (db, entries) in chunks {
+    fn run_helper(&self, chunks: &Receiver<Chunk>) {
+        for chunk in chunks {
             if self.is_stopped() {
                 continue;
             }
-            if let Err(error) = self.load_chunk(db, entries) {
+            if let Err(error) = self.load_chunk(chunk) {
                 self.failure.lock().get_or_insert(error);
                 self.progress.stop();
             }
         }
     }
 
-    fn load_chunk(&self, db: DbIndex, entries: RawEntries) -> Result<(), LoadError> {
+    fn load_chunk(&self, chunk: Chunk) -> Result<(), LoadError> {
+        let Chunk { to, entries, memory: _memory } = chunk;
         let mut reader = entries.into_reader(&self.live.data.limits, self.limits);
         let mut batch = Vec::with_capacity(INSERT_BATCH);
         let mut yielder = Yielder::new();
@@ -337,13 +363,13 @@ impl<'l> Loader<'l> {
                 Event::Entry(entry) => {
                     batch.push(entry);
                     if batch.len() == INSERT_BATCH {
-                        self.insert(db, &mut batch);
+                        self.insert(to, &mut batch);
                         yielder.maybe_yield();
                     }
                 }
                 Event::Skipped { key, module } => self.progress.on_skipped(&key, module.as_deref()),
                 Event::End => {
-                    self.insert(db, &mut batch);
+                    self.insert(to, &mut batch);
                     return Ok(());
                 }
                 _ => {}
@@ -352,7 +378,7 @@ impl<'l> Loader<'l> {
     }
 
     /// Drains `entries` into the keyspace.
-    fn insert(&self, db: DbIndex, entries: &mut Vec<Entry>) {
+    fn insert(&self, to: Destination, entries: &mut Vec<Entry>) {
         if !self.stores_keys {
             entries.clear();
             return;
@@ -371,7 +397,7 @@ impl<'l> Loader<'l> {
         let mut held = None;
         let mut entries = entries.drain(..);
         while entries.len() > 0 {
-            self.insert_batch(db, entries.by_ref().take(PREFETCH_BATCH).collect(), &mut held);
+            self.insert_batch(to, entries.by_ref().take(PREFETCH_BATCH).collect(), &mut held);
         }
         drop(held);
         if let Some(spill) = &self.spill {
@@ -382,7 +408,7 @@ impl<'l> Loader<'l> {
     /// Inserts a batch. The last slot's lock stays in `held` for the next batch.
     fn insert_batch(
         &self,
-        db: DbIndex,
+        Destination { db, placement }: Destination,
         entries: SmallVec<Entry, PREFETCH_BATCH>,
         held: &mut Option<(Slot, Locked<'l>)>,
     ) {
@@ -410,7 +436,7 @@ impl<'l> Loader<'l> {
             let mut view = Db::new(keyspace, locked, db, self.now, policy, limits);
             view.insert(&key, value, expires_at);
             drop(view);
-            if let Some(spill) = self.spill.as_ref().filter(|spill| spill.is_needed()) {
+            if let Some(spill) = self.spill.as_ref().filter(|spill| !spill.keeps(&key, placement)) {
                 *held = None;
                 spill.offload(db, &key, &|| self.is_stopped());
             }
@@ -422,19 +448,16 @@ impl<'l> Loader<'l> {
 fn try_dispatch(
     helpers: &[HelperQueue],
     last_helper: &mut usize,
-    db: DbIndex,
-    mut entries: RawEntries,
-) -> Option<RawEntries> {
+    mut chunk: Chunk,
+) -> Option<Chunk> {
     for _ in helpers {
         *last_helper = (*last_helper + 1) % helpers.len();
-        match helpers[*last_helper].try_send((db, entries)) {
+        match helpers[*last_helper].try_send(chunk) {
             Ok(()) => return None,
-            Err(TrySendError::Full((_, unsent)) | TrySendError::Disconnected((_, unsent))) => {
-                entries = unsent;
-            }
+            Err(TrySendError::Full(unsent) | TrySendError::Disconnected(unsent)) => chunk = unsent,
         }
     }
-    Some(entries)
+    Some(chunk)
 }
 
 /// Parses the replication position from the auxiliary fields, if complete.

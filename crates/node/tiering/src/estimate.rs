@@ -15,6 +15,8 @@ const LAP_VALUES_MAX: u64 = 512;
 const HOT_PERCENT: u64 = 19;
 /// The same while only keys in memory are evicted. Cold values must leave it before their turn.
 const HOT_PERCENT_WHEN_SPARING: u64 = 5;
+/// The same while loading, when no use tells values apart. It covers what a full cache has saved.
+const HOT_PERCENT_WHEN_LOADING: u64 = 30;
 /// Allows for the error of an estimate.
 const HOT_MARGIN_PERCENT: u64 = 3;
 /// Any node is exhausted once offloading could free less than this share of `maxmemory`.
@@ -74,6 +76,8 @@ pub(super) struct Totals {
 pub(super) struct Estimate {
     /// Whether the node can evict keys.
     pub(super) is_cache: bool,
+    /// Whether it is loading. It evicts nothing then, even if it is a cache.
+    pub(super) is_loading: bool,
     /// The values in memory that can be offloaded.
     pub(super) values: u64,
     /// Their memory beyond the share of the hottest ones.
@@ -113,8 +117,11 @@ impl Estimate {
         self.values = in_all(lap.values);
         self.large_bytes = in_all(lap.large_bytes).min(totals.bytes).max(self.large_bytes / 8 * 7);
         self.spares_offloaded = in_all(lap.offloaded_bytes) < self.large_bytes / SPARED_DIVISOR;
-        let hot_percent =
-            if self.spares_offloaded { HOT_PERCENT_WHEN_SPARING } else { HOT_PERCENT };
+        let hot_percent = match (self.is_loading, self.spares_offloaded) {
+            (true, _) => HOT_PERCENT_WHEN_LOADING,
+            (false, true) => HOT_PERCENT_WHEN_SPARING,
+            (false, false) => HOT_PERCENT,
+        };
         let other_bytes = totals.used_bytes.saturating_sub(totals.bytes);
         let data_share =
             |percent| percent_of(totals.maxmemory.saturating_sub(other_bytes), percent);
@@ -160,6 +167,8 @@ impl Estimate {
         match (self.is_cache, self.is_exhausted) {
             (true, true) => spare,
             (true, false) if self.scarce_since.is_some() => spare.max(above(100)),
+            // A full cache was saved with its hottest values at the limit.
+            _ if self.is_loading => spare.max(above(100)),
             _ => spare.max(above(URGENT_PERCENT)),
         }
     }
@@ -213,6 +222,13 @@ mod tests {
     fn any_other_node_offloads_all_values_before_it_refuses_writes() {
         assert_eq!(verdict(false, 100, 10, 100), (false, 5));
         assert_eq!(verdict(false, 100, 0, 100), (true, 5));
+    }
+
+    #[test]
+    fn loading_keeps_the_hottest_values_up_to_the_limit() {
+        let estimate = Estimate { is_loading: true, ..Estimate::new(false) };
+        let wanted = |used| estimate.wanted_bytes(&Lap::default(), used * PERCENT, FULL.maxmemory);
+        assert_eq!((wanted(100), wanted(102)), (0, 2 * PERCENT));
     }
 
     #[test]

@@ -107,6 +107,7 @@ impl Offloader<'_> {
         if is_cache != self.estimate.is_cache {
             self.estimate = Estimate::new(is_cache);
         }
+        self.estimate.is_loading = node.persistence.loading.is_active();
         if live.maxmemory == 0 || used <= percent_of(live.maxmemory, OFFLOAD_PERCENT) {
             self.rest(live);
             return Some(IDLE_INTERVAL);

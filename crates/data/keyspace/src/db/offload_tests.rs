@@ -49,6 +49,12 @@ impl Tiering for MockTiering {
         FreeMemory::Tight
     }
 
+    fn is_above_limit(&self) -> bool {
+        false
+    }
+
+    fn mark_as_hot(&self, _: u64) {}
+
     fn should_promote(&self, _: &SampledKey<'_>, _: u64) -> bool {
         self.promotes.load(Ordering::Relaxed)
     }

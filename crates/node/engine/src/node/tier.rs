@@ -7,13 +7,13 @@ use slotward_keyspace::{
     DbIndex, EncodingLimits, FreeMemory, Kind, SampledKey, Tiering, Value, ValueRef,
 };
 use slotward_rdb::ReadLimits;
-use slotward_tier::Store;
+use slotward_tier::{Heat, Store};
 
 use crate::node::Node;
 use crate::state::tier::{Tier, TierStatus};
 
 /// Below this share of `maxmemory`, any value may enter memory.
-const AMPLE_PERCENT: u64 = 85;
+pub(crate) const AMPLE_PERCENT: u64 = 85;
 /// Above this share, values are offloaded.
 pub const OFFLOAD_PERCENT: u64 = 90;
 /// Above this share, a node that evicts nothing offloads its hottest values too.
@@ -22,6 +22,8 @@ pub const URGENT_PERCENT: u64 = 95;
 const TIGHT_PERCENT: u64 = 97;
 /// Up to this share, a read may promote a hot value. Writers can keep memory just above the limit.
 const PROMOTION_PERCENT_MAX: u64 = 103;
+/// With this many uses, a value outlasts those that are written once for about 16 seconds.
+const HOT_USES: usize = 3;
 
 /// A share of `maxmemory`.
 pub fn percent_of(bytes: u64, percent: u64) -> u64 {
@@ -124,6 +126,16 @@ impl Tiering for NodeTiering {
             self.tier.wakeup.notify();
             FreeMemory::Soon
         }
+    }
+
+    fn is_above_limit(&self) -> bool {
+        let maxmemory = self.node.live.load().maxmemory;
+        maxmemory > 0 && self.node.measure_memory() > maxmemory + self.tier.store.queued_bytes()
+    }
+
+    fn mark_as_hot(&self, hash: u64) {
+        let heat = self.tier.heat.get_or_init(|| Heat::new(self.node.live.load().maxmemory));
+        (0..HOT_USES).for_each(|_| heat.record(hash));
     }
 
     /// A promotion displaces another value, and so costs a write. It pays only for a key that is used

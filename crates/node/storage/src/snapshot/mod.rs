@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use slotward_config::Settings;
+use slotward_engine::hooks::tier::Placement;
 use slotward_engine::node::Node;
 use slotward_engine::state::regions::POSITIONS_AUX;
 use slotward_engine::state::saves::Progress;
@@ -132,6 +133,9 @@ impl PreparedSnapshot {
             self.preamble
                 .extra_aux
                 .extend(crate::aof::outdated::snapshot_aux(&self.node, self.node.stats.changes()));
+        }
+        if self.node.tier().is_some_and(|tier| tier.store.live_bytes() > 0) {
+            self.preamble.extra_aux.push((Placement::AUX, Placement::Memory.name().to_owned()));
         }
         self.options.field_ttls = keyspace.has_expiring_fields();
         let keys = keyspace.total_keys();
@@ -332,6 +336,9 @@ impl Snapshot {
             self.emit_chunks(&mut yielder, &mut emit)?;
             while set_aside.append_next(&mut self.sink.writer.lock())? {
                 self.emit_chunks(&mut yielder, &mut emit)?;
+            }
+            if !remaining.is_empty() {
+                self.sink.writer.lock().aux(Placement::AUX, Placement::Tier.name().as_bytes());
             }
             remaining.read(self.node.keyspace, |db, entry| {
                 self.write_remaining(db, entry, &mut yielder, &mut emit)

@@ -15,7 +15,7 @@ mod waits;
 pub(crate) use lookup::hold;
 pub use lookup::{lock_briefly, view};
 pub(crate) use placement::record_uses;
-pub use spill::Spill;
+pub use spill::{Placement, Spill};
 pub(crate) use streams::{Prepared, StreamCommand, prepare_to_apply};
 pub use waits::Loads;
 pub(crate) use waits::ROUNDS_MAX;

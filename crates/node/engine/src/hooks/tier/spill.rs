@@ -15,10 +15,33 @@ use slotward_tier::AppendError;
 use slotward_types::UnixMillis;
 
 use crate::node::live::LiveSettings;
+use crate::node::tier::{AMPLE_PERCENT, percent_of};
 
 const DISK_WAIT: Duration = Duration::from_millis(1);
 /// Keys sampled after a batch of the loader: enough to find the few values among many keys.
 const SAMPLED_KEYS: usize = 1024;
+
+/// Where values were when their snapshot was taken.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Placement {
+    /// In memory, because they were used most.
+    Memory,
+    /// In the tier.
+    Tier,
+}
+
+impl Placement {
+    /// The auxiliary field with the placement of the values that follow it.
+    pub const AUX: &str = "slotward-placement";
+
+    /// The value of that field.
+    pub fn name(self) -> &'static str {
+        match self {
+            Placement::Memory => "memory",
+            Placement::Tier => "tier",
+        }
+    }
+}
 
 /// Offloads values on the thread that loads them.
 pub struct Spill<'l> {
@@ -42,8 +65,25 @@ impl<'l> Spill<'l> {
         })
     }
 
+    /// The placement with this name, unless memory has room for all `data_bytes` anyway.
+    pub fn placement(&self, name: &[u8], data_bytes: u64) -> Option<Placement> {
+        let maxmemory = self.live.maxmemory;
+        let is_short = maxmemory > 0 && data_bytes >= percent_of(maxmemory, AMPLE_PERCENT);
+        let placements = [Placement::Memory, Placement::Tier];
+        placements.into_iter().find(|placement| is_short && placement.name().as_bytes() == name)
+    }
+
+    /// Whether the value that was just loaded stays in memory. If cold values filled the memory that
+    /// is still free, the later keys would displace hot and cold ones alike.
+    pub fn keeps(&self, key: &Key<'_>, placement: Option<Placement>) -> bool {
+        if placement == Some(Placement::Memory) {
+            self.tiering.mark_as_hot(key.hash);
+        }
+        placement != Some(Placement::Tier) && !self.is_needed()
+    }
+
     /// Whether further values belong in the tier.
-    pub fn is_needed(&self) -> bool {
+    fn is_needed(&self) -> bool {
         self.tiering.free_memory() != FreeMemory::Ample
     }
 
@@ -60,7 +100,7 @@ impl<'l> Spill<'l> {
             std::thread::sleep(DISK_WAIT);
             outcome = attempt();
         }
-        if outcome == Err(AppendError::Full) {
+        if outcome == Err(AppendError::Full) && self.is_needed() {
             self.full_warning.call_once(|| {
                 tracing::warn!(
                     "The tier is full, so the remaining values are loaded into memory regardless of \
@@ -70,10 +110,10 @@ impl<'l> Spill<'l> {
         }
     }
 
-    /// Offloads values that were loaded earlier, once the later keys need their memory.
+    /// Offloads values that were loaded earlier, once the later keys need their memory. It cannot
+    /// tell hot ones from others, so it waits for the limit, at which a full cache was saved.
     pub fn make_room_for_keys(&self, is_stopped: &dyn Fn() -> bool) {
-        let is_needed =
-            || matches!(self.tiering.free_memory(), FreeMemory::Soon | FreeMemory::None);
+        let is_needed = || self.tiering.is_above_limit();
         if !is_needed() || self.tiering.store().is_full() {
             return;
         }
