@@ -11,6 +11,7 @@ pub mod memory;
 pub mod pressure;
 pub mod random;
 pub mod serial_time;
+pub mod spare_buffers;
 pub mod stream;
 pub mod threads;
 pub mod working_memory;

@@ -45,7 +45,6 @@ impl WorkingMemory {
     }
 
     /// Changes the amount.
-    #[inline]
     pub fn add(&mut self, bytes: i64) {
         self.publish(self.0 + bytes);
     }
@@ -64,7 +63,6 @@ impl WorkingMemory {
         self.publish(0);
     }
 
-    #[inline]
     fn publish(&mut self, bytes: i64) {
         let granules = bytes / GRANULE_BYTES - self.0 / GRANULE_BYTES;
         if granules != 0 {

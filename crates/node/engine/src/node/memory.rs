@@ -10,6 +10,7 @@ use slotward_config::MemoryPlan;
 use slotward_runtime::clock;
 use slotward_runtime::machine::Machine;
 use slotward_runtime::memory::{self, human_bytes};
+use slotward_runtime::spare_buffers::SpareBuffers;
 use slotward_runtime::working_memory::WorkingMemory;
 
 use crate::node::Node;
@@ -100,10 +101,11 @@ impl Node {
     }
 
     /// Buffers of replicas, snapshots and clients, which eviction would enlarge,
-    /// [`WorkingMemory`], and [`Node::storage_buffer_bytes`].
+    /// [`WorkingMemory`], [`SpareBuffers`], and [`Node::storage_buffer_bytes`].
     pub fn memory_not_counted(&self) -> u64 {
         let live = self.live.load();
-        let working = WorkingMemory::total().min(working_memory_max(&live));
+        let working = WorkingMemory::total() + SpareBuffers::total();
+        let working = working.min(working_memory_max(&live));
         let storage = self.storage_buffer_bytes();
         let buffers =
             self.replica_lag_bytes() + self.persistence.pressure.bytes() + working + storage;

@@ -17,8 +17,8 @@ use bytes::Bytes;
 use slotward_clients::proxy::Upstream;
 use slotward_proxy::{LinkFailure, SegmentReplies};
 use slotward_resp::ReplyScanner;
+use slotward_runtime::spare_buffers::SpareBuffers;
 use slotward_runtime::stream::{Stream, poll_read_vec};
-use slotward_runtime::working_memory::WorkingMemory;
 use slotward_types::NodeId;
 use tokio::io::AsyncWrite;
 use tokio::sync::oneshot;
@@ -60,7 +60,7 @@ struct State {
     ends: Vec<usize>,
     scanner: ReplyScanner,
     /// The memory of `queued`, `output` and `input`.
-    memory: WorkingMemory,
+    memory: SpareBuffers,
     waker: Option<Waker>,
     was_used: bool,
     is_half_closed: bool,

@@ -5,7 +5,7 @@ use std::rc::Rc;
 
 use slotward_commands::{Effects, EventClass};
 use slotward_resp::{Protocol, Reply, Span};
-use slotward_runtime::working_memory::WorkingMemory;
+use slotward_runtime::spare_buffers::SpareBuffers;
 use slotward_types::Slot;
 
 use super::Worker;
@@ -57,7 +57,7 @@ pub(super) struct BufferPool {
     /// The size of both. It includes the sets that are in use, so that it rarely changes.
     bytes: usize,
     /// A burst of clients leaves megabytes here, which must not take memory from the data.
-    memory: WorkingMemory,
+    memory: SpareBuffers,
 }
 
 impl BufferPool {
