@@ -122,7 +122,7 @@ pub fn digest_value(
         ValueRef::ZSet(zset) => {
             let mut digest = Digest::of(&[b"zset"]);
             for (member, score) in zset.iter() {
-                let score = format_double(score);
+                let score = score_text(score);
                 digest.mix(member.with_bytes(|bytes| Digest::of(&[bytes, score.as_bytes()])));
             }
             digest
@@ -182,6 +182,13 @@ pub fn digest_content(value: ValueRef<'_>, scope: DigestScope) -> Digest {
     }
 }
 
+/// The text of a score in a digest. Nodes of different releases compare digests, so it is part of
+/// their protocol: unlike in replies, a large whole number has its shortest digits, then zeros.
+fn score_text(score: f64) -> String {
+    let is_whole = score.fract() == 0.0 && score.abs() <= (i64::MAX / 2) as f64;
+    if is_whole { score.to_string() } else { format_double(score) }
+}
+
 /// Like [`digest_value`] without an expiry time, for the members of a large collection that have not
 /// expired at `now`. `None` if all have.
 pub fn digest_table(table: FrozenTable, now: UnixMillis) -> Option<Digest> {
@@ -198,7 +205,7 @@ pub fn digest_table(table: FrozenTable, now: UnixMillis) -> Option<Digest> {
         }
         has_members = true;
         digest.mix(match member.score {
-            Some(score) => Digest::of(&[member.name, format_double(score).as_bytes()]),
+            Some(score) => Digest::of(&[member.name, score_text(score).as_bytes()]),
             None if kind == Kind::Hash => Digest::of(&[member.name, member.value]),
             None => Digest::of(&[member.name]),
         });

@@ -21,7 +21,7 @@ pub use args::{Args, OwnedArgs, Span};
 pub use command::{CommandDecoder, Decoded, Limits, ProtocolError};
 pub use error_code::ErrorCode;
 pub use known_error::KnownError;
-pub use number::format_double;
+pub use number::{DoubleText, format_double};
 pub use reply::{Deferred, Protocol, Reply, SharedBulk, encode_command, encoded_len};
 pub use reply_decoder::ReplyDecoder;
 pub use reply_scanner::ReplyScanner;

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use crate::args::Args;
-use crate::number::format_double;
+use crate::number::DoubleText;
 
 /// Shorter strings skip the check of [`Reply::begin_limit`].
 const LIMITED_STRING_BYTES_MIN: usize = 256;
@@ -272,16 +272,7 @@ impl Reply {
 
     /// A double; in RESP2 a bulk string.
     pub fn double(&mut self, number: f64) {
-        // Most scores are whole numbers, which are much faster to format.
-        let whole = number as i64;
-        let mut digits = itoa::Buffer::new();
-        let text = if (whole as f64).to_bits() == number.to_bits()
-            && whole.unsigned_abs() < 1 << f64::MANTISSA_DIGITS
-        {
-            digits.format(whole)
-        } else {
-            &format_double(number)
-        };
+        let text = DoubleText::new(number);
         match self.protocol {
             Protocol::Resp2 => self.bulk(text.as_bytes()),
             Protocol::Resp3 => {
@@ -407,7 +398,10 @@ mod tests {
         for number in [0.0, -0.0, -7.0, 1.5, 1e15, limit - 1.0, limit * 129.0, 1e300, f64::NAN] {
             let mut reply = Reply::new(Vec::new(), Protocol::Resp3);
             reply.double(number);
-            assert_eq!(reply.as_bytes(), format!(",{}\r\n", format_double(number)).as_bytes());
+            assert_eq!(
+                reply.as_bytes(),
+                format!(",{}\r\n", crate::format_double(number)).as_bytes()
+            );
         }
     }
     use crate::args::OwnedArgs;

@@ -5,7 +5,7 @@ use std::ffi::{CStr, c_int};
 use std::io::Write;
 
 use mlua::ffi::{self, lua_CFunction, lua_State};
-use slotward_resp::{Args, Protocol, Span, format_double};
+use slotward_resp::{Args, DoubleText, Protocol, Span};
 
 use crate::debugger::{self, Debugger};
 use crate::host::PropagationTargets;
@@ -181,16 +181,7 @@ unsafe fn collect_args(state: *mut lua_State, shared: *mut Shared) -> Result<(),
 
 /// Formats a number as Redis does for command arguments.
 pub(crate) fn write_number(text: &mut Vec<u8>, number: f64) {
-    const EXACT_INTEGER_LIMIT: f64 = 9_007_199_254_740_992.0;
-    if number.fract() == 0.0
-        && number.abs() < EXACT_INTEGER_LIMIT
-        && (number != 0.0 || number.is_sign_positive())
-    {
-        let mut digits = itoa::Buffer::new();
-        text.extend_from_slice(digits.format(number as i64).as_bytes());
-    } else {
-        text.extend_from_slice(format_double(number).as_bytes());
-    }
+    text.extend_from_slice(DoubleText::new(number).as_bytes());
 }
 
 unsafe extern "C-unwind" fn set_resp(state: *mut lua_State) -> c_int {
