@@ -270,7 +270,9 @@ fn read_hash(
     let mut hash = Hash::new();
     match value_kind {
         kind::HASH => {
-            for _ in 0..input.length()? {
+            let len = input.length()?;
+            hash = Hash::for_len(len as usize, limits);
+            for _ in 0..len {
                 let field = input.string()?;
                 let value = input.string()?;
                 if !hash.insert(&field, &value, limits) {
@@ -285,7 +287,9 @@ fn read_hash(
             return Hash::from_pack(pack, limits).map_err(|_| CORRUPT);
         }
         kind::HASH_VALKEY => {
-            for _ in 0..input.length()? {
+            let len = input.length()?;
+            hash = Hash::for_len(len as usize, limits);
+            for _ in 0..len {
                 let field = input.string()?;
                 let value = input.string()?;
                 let at = i64::from_le_bytes(input.array()?);
@@ -300,7 +304,9 @@ fn read_hash(
                 _ => Some(0),
             };
             let base = base.ok_or(CORRUPT)?;
-            for _ in 0..input.length()? {
+            let len = input.length()?;
+            hash = Hash::for_len(len as usize, limits);
+            for _ in 0..len {
                 let at = match input.length()? {
                     0 => None,
                     at => Some(
@@ -370,7 +376,7 @@ pub(crate) fn read_compact_hash(
         }
         _ => fields.iter().map(|_| input.string()).collect::<Result<_, _>>()?,
     };
-    let mut hash = Hash::new();
+    let mut hash = Hash::for_len(fields.len(), limits);
     let is_valid = !fields.is_empty()
         && fields.len() == values.len()
         && fields.iter().zip(&values).all(|(field, value)| hash.insert(field, value, limits));
@@ -409,8 +415,13 @@ fn read_set(
         }
         _ => {
             let mut set = Set::new();
-            for _ in 0..input.length()? {
-                if !set.insert(&input.string()?, limits) {
+            let len = input.length()?;
+            for index in 0..len {
+                let member = input.string()?;
+                if index == 0 {
+                    set = Set::for_len(len as usize, &member, limits);
+                }
+                if !set.insert(&member, limits) {
                     return Err(CORRUPT);
                 }
             }
@@ -426,7 +437,7 @@ fn read_zset(
 ) -> Result<SortedSet, RdbError> {
     const CORRUPT: RdbError = RdbError::Corrupt("invalid sorted set");
     let mut zset = SortedSet::new();
-    let mut add = |member: &[u8], score: f64| {
+    let add = |zset: &mut SortedSet, member: &[u8], score: f64| {
         let is_new = !score.is_nan() && zset.insert(member, score, limits).is_none();
         if is_new { Ok(()) } else { Err(CORRUPT) }
     };
@@ -441,18 +452,20 @@ fn read_zset(
             let (pairs, []) = items.as_chunks::<2>() else { return Err(CORRUPT) };
             for [member, score] in pairs {
                 let score = double(*score).ok_or(CORRUPT)?;
-                member.with_bytes(|member| add(member, score))?;
+                member.with_bytes(|member| add(&mut zset, member, score))?;
             }
         }
         _ => {
-            for _ in 0..input.length()? {
+            let len = input.length()?;
+            zset = SortedSet::for_len(len as usize, limits);
+            for _ in 0..len {
                 let member = input.string()?;
                 let score = if value_kind == kind::ZSET {
                     input.binary_double()?
                 } else {
                     input.text_double()?
                 };
-                add(&member, score)?;
+                add(&mut zset, &member, score)?;
             }
         }
     }

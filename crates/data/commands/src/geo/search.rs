@@ -409,7 +409,7 @@ impl Search {
     fn store(&self, call: &mut Call<'_>, index: usize, found: &[GeoMatch]) {
         let target = call.key(index);
         let source = call.key(self.syntax.source_index);
-        let mut set = SortedSet::new();
+        let mut set = SortedSet::for_len(found.len(), &call.settings.limits);
         let source = call.db.zset(&source).ok().flatten();
         for found in found {
             let distance = found.distance / self.metres_per_unit;

@@ -261,7 +261,9 @@ fn combine(
     match op {
         SetOp::Union => {
             let members = sorted_union(&weighted, options.aggregate, len_max, seed);
-            for (score, member) in members.ok_or_else(|| settings.memory_limit.error())? {
+            let members = members.ok_or_else(|| settings.memory_limit.error())?;
+            result = SortedSet::for_len(members.len(), limits);
+            for (score, member) in members {
                 result.insert(&member, score, limits);
             }
         }

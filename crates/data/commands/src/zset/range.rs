@@ -206,6 +206,7 @@ pub(super) fn zrangestore(call: &mut Call<'_>) -> Result<(), CmdError> {
     let mut stored = SortedSet::new();
     if let Some(set) = call.db.zset(&source)? {
         let ranks = query.ranks(set);
+        stored = SortedSet::for_len(ranks.len(), limits);
         for (item, score) in set.iter_from(ranks.start).take(ranks.len()) {
             item.with_bytes(|member| {
                 stored.insert(member, score, limits);

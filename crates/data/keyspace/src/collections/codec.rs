@@ -267,6 +267,7 @@ pub(crate) fn step_back(bytes: &[u8], at: usize) -> usize {
 
 /// Returns the end offset of the element at `at` if it is well formed, in bounds and has the
 /// correct back length.
+#[inline]
 pub(crate) fn checked_end(bytes: &[u8], at: usize) -> Option<usize> {
     let rest = bytes.get(at..)?;
     let head = match *rest.first()? {
@@ -285,7 +286,8 @@ pub(crate) fn checked_end(bytes: &[u8], at: usize) -> Option<usize> {
     }
     let mut expected = [0; 5];
     write_back_len(&mut expected, body);
-    (rest[body..body + width] == expected[..width]).then_some(at + body + width)
+    // A comparison of slices would call `memcmp` for each element.
+    rest[body..body + width].iter().eq(&expected[..width]).then_some(at + body + width)
 }
 
 #[cfg(test)]

@@ -49,12 +49,21 @@ impl Hash {
         Hash { body: Body::packed(Pack::new()) }
     }
 
+    /// An empty hash for `len` fields, already in its final encoding.
+    pub fn for_len(len: usize, limits: &EncodingLimits) -> Hash {
+        let mut hash = Hash::new();
+        if len > limits.hash_max_listpack_entries {
+            hash.make_large();
+        }
+        hash
+    }
+
     /// Builds a hash from a packed sequence of alternating fields and values.
     ///
     /// # Errors
     /// If a value is missing or a field is duplicated.
     pub fn from_pack(pack: Pack, limits: &EncodingLimits) -> Result<Hash, InvalidPack> {
-        if !pack.len().is_multiple_of(2) || has_duplicates(pack.iter().step_by(2)) {
+        if !pack.len().is_multiple_of(2) || has_duplicates(pack.iter().step_by(2), pack.len() / 2) {
             return Err(InvalidPack);
         }
         let too_long = |item: Item<'_>| item.len() > limits.hash_max_listpack_value;

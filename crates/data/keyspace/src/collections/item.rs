@@ -4,7 +4,7 @@ use crate::value::parse_int;
 
 /// A borrowed collection element. Packed encodings store integers in binary form, so they are
 /// formatted only on demand.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Item<'a> {
     /// The bytes of the element.
     Bytes(&'a [u8]),

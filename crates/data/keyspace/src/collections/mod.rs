@@ -32,6 +32,8 @@ mod vector;
 mod view;
 mod zset;
 
+use foldhash::fast::FixedState;
+
 pub use array::{Array, ArrayElement, ArrayLayout, Decimal};
 pub use expiring::Expiring;
 pub use frozen::{Frozen, FrozenMember, FrozenTable};
@@ -77,9 +79,10 @@ impl DefragStep {
     }
 }
 
-/// Whether the items contain a duplicate.
-fn has_duplicates<'a>(items: impl Iterator<Item = Item<'a>>) -> bool {
-    let mut texts: Vec<Vec<u8>> = items.map(Item::to_vec).collect();
-    texts.sort_unstable();
-    texts.windows(2).any(|pair| pair[0] == pair[1])
+/// Whether the `count` items contain a duplicate. A number may also be stored as its text.
+#[expect(clippy::disallowed_types, reason = "the set is never iterated")]
+fn has_duplicates<'a>(mut items: impl Iterator<Item = Item<'a>>, count: usize) -> bool {
+    let hasher = FixedState::with_seed(crate::hash::collection_seed());
+    let mut seen = std::collections::HashSet::with_capacity_and_hasher(count, hasher);
+    !items.all(|item| seen.insert(item.as_int().map_or(item, Item::Int)))
 }

@@ -55,6 +55,16 @@ impl Set {
         Set { body: Body::special(IntSet::new()) }
     }
 
+    /// An empty set for `len` members that begin with `first`, already in its final encoding.
+    pub fn for_len(len: usize, first: &[u8], limits: &EncodingLimits) -> Set {
+        let may_be_ints = len <= limits.set_max_intset_entries && parse_int(first).is_some();
+        let mut set = Set::new();
+        if len > limits.set_max_listpack_entries && !may_be_ints {
+            set.make_large();
+        }
+        set
+    }
+
     /// Builds a set from an intset.
     pub fn from_ints(ints: IntSet, limits: &EncodingLimits) -> Set {
         let large = ints.len() > limits.set_max_intset_entries;
@@ -70,7 +80,7 @@ impl Set {
     /// # Errors
     /// If a member is duplicated.
     pub fn from_pack(pack: Pack, limits: &EncodingLimits) -> Result<Set, InvalidPack> {
-        if has_duplicates(pack.iter()) {
+        if has_duplicates(pack.iter(), pack.len()) {
             return Err(InvalidPack);
         }
         let large = pack.len() > limits.set_max_listpack_entries

@@ -121,18 +121,28 @@ impl SortedSet {
         SortedSet { body: Body::packed(Pack::new()) }
     }
 
+    /// An empty sorted set for `len` members, already in its final encoding.
+    pub fn for_len(len: usize, limits: &EncodingLimits) -> SortedSet {
+        let mut set = SortedSet::new();
+        if len > limits.zset_max_listpack_entries {
+            set.make_large();
+        }
+        set
+    }
+
     /// Builds a sorted set from a pack of alternating members and scores.
     ///
     /// # Errors
     /// If a score is missing or not a number, a member is duplicated, or the order is wrong.
     pub fn from_pack(pack: Pack, limits: &EncodingLimits) -> Result<SortedSet, InvalidPack> {
-        if !pack.len().is_multiple_of(2) || has_duplicates(pack.iter().step_by(2)) {
+        if !pack.len().is_multiple_of(2) || has_duplicates(pack.iter().step_by(2), pack.len() / 2) {
             return Err(InvalidPack);
         }
         let mut last: Option<(Item<'_>, f64)> = None;
         for (member, score) in Pairs(pack.iter()) {
             let score = checked_score(score).ok_or(InvalidPack)?;
-            if last.is_some_and(|last| order(last, score, &member.to_vec()) != Ordering::Less) {
+            let precedes = |last| member.with_bytes(|member| order(last, score, member).is_lt());
+            if !last.is_none_or(precedes) {
                 return Err(InvalidPack);
             }
             last = Some((member, score));
