@@ -243,10 +243,12 @@ fn pfmerge(call: &mut Call<'_>) -> Result<(), CmdError> {
     let limit = call.settings.hll_sparse_bytes_max;
     let mut new = with_sketch(call, &key, <[u8]>::to_vec)?.unwrap_or_else(sketch::empty);
     if dense {
-        sketch::make_dense(&mut new)?;
-    }
-    for (index, value) in registers.iter().enumerate().filter(|(_, value)| **value > 0) {
-        sketch::raise(&mut new, index, *value, limit)?;
+        // The destination is one of the merged sketches.
+        sketch::set_dense(&mut new, &registers);
+    } else {
+        for (index, value) in registers.iter().enumerate().filter(|(_, value)| **value > 0) {
+            sketch::raise(&mut new, index, *value, limit)?;
+        }
     }
     sketch::invalidate_estimate(&mut new);
     call.db.string_edit(&key, |bytes| *bytes = new)?;

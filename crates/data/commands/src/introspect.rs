@@ -1,6 +1,6 @@
 //! `COMMAND` and its subcommands, generated from the command table.
 
-use slotward_resp::{Args, Reply};
+use slotward_resp::{Args, Protocol, Reply};
 
 use crate::Group;
 use crate::arg::{Arg, ArgKind};
@@ -18,9 +18,14 @@ pub fn command_count(registry: &Registry, reply: &mut Reply) {
 /// `COMMAND` (no names: all commands) and `COMMAND INFO [name …]`.
 pub fn command_info(registry: &Registry, names: Args<'_>, reply: &mut Reply) {
     if names.is_empty() {
-        reply.array(registry.top_level().len());
-        registry.top_level().iter().for_each(|id| reply_info(registry, *id, reply));
-        return;
+        let protocol = reply.protocol();
+        let cached = &registry.descriptions[usize::from(protocol == Protocol::Resp3)];
+        return reply.raw(cached.get_or_init(|| {
+            let mut all = Reply::new(Vec::new(), protocol);
+            all.array(registry.top_level().len());
+            registry.top_level().iter().for_each(|id| reply_info(registry, *id, &mut all));
+            all.into_buffer().into()
+        }));
     }
     reply.array(names.len());
     for name in names.iter() {

@@ -3,6 +3,7 @@
 use slotward_resp::Args;
 
 use std::mem::discriminant;
+use std::sync::OnceLock;
 
 use crate::active::Merge;
 use crate::arg::{Arg, ArgKind};
@@ -79,6 +80,8 @@ pub struct Registry {
     /// Open addressing by [`FoldedName::hash`]. The size is a power of two, with a load factor of
     /// at most 1/4.
     buckets: Vec<Option<Bucket>>,
+    /// The reply to `COMMAND` in RESP2 and RESP3. Cluster clients send it when they connect.
+    pub(crate) descriptions: [OnceLock<Box<[u8]>>; 2],
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -185,7 +188,7 @@ impl Registry {
             built_in_len: self.built_in_len,
             module_categories: categories,
             top_level: self.built_in_ids().filter(is_kept).collect(),
-            buckets: Vec::new(),
+            ..Registry::default()
         };
         commands
             .iter()

@@ -273,12 +273,14 @@ fn source_len(source: Option<ValueRef<'_>>) -> Result<(usize, bool), CmdError> {
 /// Copies a range of the elements. Sorted set members are in score order.
 fn elements(source: Option<ValueRef<'_>>, range: Range<usize>) -> Vec<Vec<u8>> {
     let copy = |items: &mut dyn Iterator<Item = Item<'_>>| {
-        items.skip(range.start).take(range.len()).map(Item::to_vec).collect()
+        items.take(range.len()).map(Item::to_vec).collect()
     };
     match source {
-        Some(ValueRef::List(list)) => copy(&mut list.iter()),
-        Some(ValueRef::Set(set)) => copy(&mut set.iter()),
-        Some(ValueRef::ZSet(zset)) => copy(&mut zset.iter().map(|(member, _)| member)),
+        Some(ValueRef::List(list)) => copy(&mut list.iter_from(range.start)),
+        Some(ValueRef::Set(set)) => copy(&mut set.iter().skip(range.start)),
+        Some(ValueRef::ZSet(zset)) => {
+            copy(&mut zset.iter_from(range.start).map(|(member, _)| member))
+        }
         _ => Vec::new(),
     }
 }

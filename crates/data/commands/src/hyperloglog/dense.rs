@@ -37,6 +37,17 @@ fn merge_into_scalar(registers: &mut Registers, dense: &[u8; PACKED_BYTES]) {
     }
 }
 
+/// Packs registers into six bits each: the inverse of [`spread`].
+pub(super) fn pack(registers: &Registers, dense: &mut [u8]) {
+    for (lanes, packed) in registers.as_chunks().0.iter().zip(dense.as_chunks_mut::<6>().0) {
+        let word = u64::from_le_bytes(*lanes);
+        let word = word & 0x003f_003f_003f_003f | (word & 0x3f00_3f00_3f00_3f00) >> 2;
+        let word = word & 0x0000_0fff_0000_0fff | (word & 0x0fff_0000_0fff_0000) >> 4;
+        let word = word & 0x0000_0000_00ff_ffff | (word & 0x00ff_ffff_0000_0000) >> 8;
+        packed.copy_from_slice(&word.to_le_bytes()[..6]);
+    }
+}
+
 /// Unpacks eight 6-bit values into bytes by shifting apart halves, then quarters, then eighths.
 fn spread(word: u64) -> u64 {
     let word = word & 0x0000_0000_00ff_ffff | (word & 0x0000_ffff_ff00_0000) << 8;
@@ -112,6 +123,10 @@ mod tests {
                 let register = (u16::from_le_bytes([dense[byte], next]) >> shift) as u8 & 63;
                 prop_assert_eq!(*value, register.max(start));
             }
+            let (mut packed, mut unpacked) = ([0xff; PACKED_BYTES], [0; REGISTERS]);
+            pack(&wide, &mut packed);
+            merge_into(&mut unpacked, &packed);
+            prop_assert!(unpacked == wide);
         }
     }
 }

@@ -125,6 +125,13 @@ pub(super) fn dense_raise(bytes: &mut [u8], index: usize, value: u8) -> bool {
     lower
 }
 
+/// Replaces a sketch of either encoding by a dense one with these registers.
+pub(super) fn set_dense(bytes: &mut Vec<u8>, registers: &Registers) {
+    bytes[4] = DENSE;
+    bytes.resize(DENSE_BYTES, 0);
+    dense::pack(registers, &mut bytes[HEADER_BYTES..]);
+}
+
 // --- sparse registers
 
 /// A run of equal registers.
