@@ -92,3 +92,20 @@ def test_tls_handshakes_use_several_threads(start, folder):
     for _ in before:
         connect(port, is_tls=True).close()
     assert all(count > before[name] for name, count in wakeups().items())
+
+
+def test_clients_that_take_turns_on_the_exclusive_lock_share_a_worker(start_node):
+    node = start_node("--io-threads", 4)
+    queues, other = [resp.Connection(node.port) for _ in range(4)], resp.Connection(node.port)
+    before = about(other)["io-thread"]
+    assert len({about(connection)["io-thread"] for connection in queues}) == 4
+
+    def share_a_worker():
+        for _ in range(20):
+            other.call("INCR", "plain")
+            for connection in queues:
+                connection.call("EVAL", "return redis.call('PUBLISH', 'jobs', redis.call('INCR', ARGV[1]))", 0, "id")
+        return len({about(connection)["io-thread"] for connection in queues}) == 1
+    eventually(share_a_worker, "the connections to gather")
+    assert about(other)["io-thread"] == before
+    assert int(node.call("GET", "id")) == 4 * int(node.call("GET", "plain"))

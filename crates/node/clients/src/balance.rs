@@ -1,8 +1,11 @@
-//! Decides when connections move from a busy worker to an idle one.
+//! Decides when connections move between workers.
 //!
 //! Each worker and connection measures its load: the microseconds per second that its batches take.
 //! Once a second, busy workers get an order to shed some load. Their connections check that order
 //! after each batch, so no task has to scan the clients.
+//!
+//! Connections that mostly hold the multi-slot lock exclusively, as those of job queues do, take
+//! turns anyway. They gather on the first worker while it has room, which saves a wakeup per turn.
 
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
@@ -14,6 +17,12 @@ use crate::stats::Counter;
 const BUSY_LOAD_MIN: u64 = 600_000;
 /// A smaller difference between two workers may be noise.
 const DIFFERENCE_MIN: u64 = 250_000;
+/// The worker on which connections gather.
+const GATHERING_WORKER: usize = 0;
+/// It takes connections up to this load. That is well below busy, so that they do not bounce back.
+const GATHERED_LOAD_MAX: u64 = 400_000;
+/// A connection gathers once it has had this many more exclusive batches than others.
+const EXCLUSIVE_LEAD: u8 = 32;
 /// The system calls of a batch, which are not measured.
 const BATCH_OVERHEAD_MICROS: u64 = 10;
 
@@ -26,6 +35,8 @@ pub struct WorkerLoad {
     /// The load to shed, and the worker to take it.
     excess: AtomicU64,
     target: AtomicUsize,
+    /// The load that may still gather here.
+    room: AtomicU64,
 }
 
 /// One connection's load.
@@ -36,6 +47,23 @@ pub struct ConnectionLoad {
     current: u32,
     /// The load in the second before.
     last: u32,
+    /// Its recent exclusive batches, minus its others.
+    exclusive_lead: u8,
+}
+
+impl ConnectionLoad {
+    /// Records whether a batch has held the multi-slot lock exclusively.
+    #[inline]
+    pub fn record_locking(&mut self, was_exclusive: bool) {
+        let change = if was_exclusive { 1 } else { -1 };
+        self.exclusive_lead = self.exclusive_lead.saturating_add_signed(change).min(EXCLUSIVE_LEAD);
+    }
+
+    /// Whether the connection belongs on [`GATHERING_WORKER`].
+    #[inline]
+    fn should_gather(&self) -> bool {
+        self.exclusive_lead == EXCLUSIVE_LEAD
+    }
 }
 
 impl WorkerLoad {
@@ -47,27 +75,30 @@ impl WorkerLoad {
         if connection.second != second {
             let is_next = connection.second.wrapping_add(1) == second;
             let last = if is_next { connection.current } else { 0 };
-            *connection = ConnectionLoad { second, current: 0, last };
+            *connection = ConnectionLoad { second, current: 0, last, ..*connection };
         }
         connection.current =
             connection.current.saturating_add(u32::try_from(micros).unwrap_or(u32::MAX));
         self.total.add(micros);
     }
 
-    /// Stops sending connections to other workers, until the next order.
+    /// Stops sending and taking connections, until the next order.
     pub fn cancel_orders(&self) {
         self.excess.store(0, Ordering::Relaxed);
+        self.room.store(0, Ordering::Relaxed);
     }
 
-    /// Whether the worker has an order to shed load.
-    #[inline]
-    pub fn may_move(&self) -> bool {
-        self.excess.load(Ordering::Relaxed) > 0
+    /// Whether this worker has room for a connection that should gather. Counts it as moved.
+    fn claim_room(&self, connection: &ConnectionLoad) -> bool {
+        let load = u64::from(connection.last.max(connection.current));
+        self.room
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, |room| room.checked_sub(load))
+            .is_ok()
     }
 
     /// The worker to which a connection of this one should move, if any. Counts the connection as
     /// moved.
-    pub fn claim_move(&self, connection: &ConnectionLoad) -> Option<usize> {
+    fn claim_move(&self, connection: &ConnectionLoad) -> Option<usize> {
         let load = u64::from(connection.last);
         // The excess is half the difference. Moving twice as much would only swap the roles.
         let shed =
@@ -75,6 +106,25 @@ impl WorkerLoad {
         self.excess.try_update(Ordering::Acquire, Ordering::Relaxed, shed).ok()?;
         Some(self.target.load(Ordering::Relaxed))
     }
+}
+
+/// Whether [`claim_target`] is worth a try.
+#[inline]
+pub fn may_move(workers: &[WorkerLoad], from: usize, connection: &ConnectionLoad) -> bool {
+    workers[from].excess.load(Ordering::Relaxed) > 0
+        || from != GATHERING_WORKER && connection.should_gather()
+}
+
+/// The worker to which a connection of worker `from` should move, if any. Counts it as moved.
+pub fn claim_target(
+    workers: &[WorkerLoad],
+    from: usize,
+    connection: &ConnectionLoad,
+) -> Option<usize> {
+    let gathers = from != GATHERING_WORKER
+        && connection.should_gather()
+        && workers[GATHERING_WORKER].claim_room(connection);
+    if gathers { Some(GATHERING_WORKER) } else { workers[from].claim_move(connection) }
 }
 
 /// Compares the workers' loads.
@@ -95,6 +145,9 @@ impl Balancer {
             let total = worker.total.get();
             loads.push(((total - std::mem::replace(before, total)) * 1000 / elapsed_ms, index));
         }
+        let (gathered_load, _) = loads[GATHERING_WORKER];
+        let room = GATHERED_LOAD_MAX.saturating_sub(gathered_load);
+        workers[GATHERING_WORKER].room.store(room, Ordering::Relaxed);
         loads.sort_unstable();
         for (&(load, index), &(other_load, other)) in loads.iter().zip(loads.iter().rev()) {
             let difference = load.saturating_sub(other_load);
@@ -130,6 +183,42 @@ mod tests {
         }
         [0, 1, 2]
             .map(|index| placed.iter().filter(|(at, _)| *at == index).map(|(_, ms)| *ms).collect())
+    }
+
+    /// The same for connections whose batches are exclusive. Returns the number on each worker.
+    fn gathered(mut placed: Vec<(usize, u64)>) -> [usize; 3] {
+        let (workers, mut balancer) = (<[WorkerLoad; 3]>::default(), Balancer::default());
+        let mut loads = vec![ConnectionLoad::default(); placed.len()];
+        for second in 1..10 {
+            for ((worker, ms), load) in placed.iter_mut().zip(&mut loads) {
+                for _ in 0..*ms {
+                    workers[*worker].record(load, second, 1000 - BATCH_OVERHEAD_MICROS);
+                    load.record_locking(true);
+                    if let Some(target) = claim_target(&workers, *worker, load) {
+                        assert!(second < 5, "the connections must come to rest");
+                        *worker = target;
+                    }
+                }
+            }
+            balancer.give_orders(&workers, Millis(1000 * second as u64));
+        }
+        [0, 1, 2].map(|index| placed.iter().filter(|(at, _)| *at == index).count())
+    }
+
+    #[test]
+    fn exclusive_connections_gather_while_the_worker_has_room() {
+        assert_eq!(gathered(vec![(0, 50), (1, 50), (2, 50), (2, 50)]), [4, 0, 0]);
+        assert_eq!(gathered(vec![(1, 150), (1, 150), (2, 150), (2, 150)]), [2, 0, 2]);
+        assert_eq!(gathered(vec![(0, 150); 6]), [3, 3, 0], "a busy worker still sheds them");
+    }
+
+    #[test]
+    fn an_occasional_exclusive_batch_moves_no_connection() {
+        let mut load = ConnectionLoad::default();
+        for batch in 0..1000 {
+            load.record_locking(batch % 20 < 10);
+            assert!(!load.should_gather());
+        }
     }
 
     #[test]

@@ -367,9 +367,9 @@ async fn request_loop(
         {
             return reason.into();
         }
-        if worker.load().may_move()
-            && conn.is_movable()
-            && let Some(destination) = Box::pin(relocation::try_reassign(worker, conn)).await
+        if let Some(target) = relocation::claim_target(worker, conn)
+            && let Some(destination) =
+                Box::pin(relocation::try_reassign(worker, conn, target)).await
         {
             return Exit::Moved(destination);
         }
@@ -510,8 +510,10 @@ async fn serve_batch(
     if batch.conn.session.receives_pushes {
         batch.context().deliver_messages();
     }
+    let exclusive_locks = worker.stats.exclusive_locks.get();
     let (result, busy_ticks) =
         clock::time_polls(pin!(batch.run(&mut buffer, &mut input.decoder))).await;
+    batch.conn.load.record_locking(worker.stats.exclusive_locks.get() != exclusive_locks);
     batch.publish_client_state(busy_ticks);
     let remainder = match result {
         Ok(remainder) if !remainder.ends_connection => remainder,

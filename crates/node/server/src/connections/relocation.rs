@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering;
 use std::task::Poll;
 use std::time::Duration;
 
+use slotward_clients::balance;
 use slotward_clients::pubsub::Mailbox;
 use slotward_engine::Node;
 use slotward_engine::connection::Conn;
@@ -29,9 +30,20 @@ const READY_TIMEOUT: Duration = Duration::from_millis(20);
 /// Where to send a connection that its new worker expects.
 pub(super) type Destination = oneshot::Sender<MovedConnection>;
 
-/// Assigns a movable connection to another worker, if it is chosen. It must then [`depart`].
-pub(super) async fn try_reassign(worker: &Worker, conn: &mut Conn) -> Option<Destination> {
-    let target = worker.load().claim_move(&conn.load)?;
+/// The worker to which the connection should move, if it can.
+#[inline]
+pub(super) fn claim_target(worker: &Worker, conn: &Conn) -> Option<usize> {
+    let (loads, from) = (&worker.node.workers.loads, usize::from(worker.index));
+    let may_move = balance::may_move(loads, from, &conn.load) && conn.is_movable();
+    may_move.then(|| balance::claim_target(loads, from, &conn.load)).flatten()
+}
+
+/// Assigns a connection to another worker, if that responds. It must then [`depart`].
+pub(super) async fn try_reassign(
+    worker: &Worker,
+    conn: &mut Conn,
+    target: usize,
+) -> Option<Destination> {
     let ((ready, is_ready), (destination, arrival)) = (oneshot::channel(), oneshot::channel());
     worker.node.send(
         target,
@@ -41,6 +53,7 @@ pub(super) async fn try_reassign(worker: &Worker, conn: &mut Conn) -> Option<Des
         // Otherwise each batch would wait for a blocked worker, which may be the one that gives
         // the orders.
         worker.load().cancel_orders();
+        worker.node.workers.loads[target].cancel_orders();
         return None;
     }
     // A push message may have arrived meanwhile.
