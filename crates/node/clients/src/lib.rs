@@ -20,4 +20,5 @@ pub mod registry;
 pub mod reserved_connections;
 pub mod secret_record;
 pub mod stats;
+pub mod totals;
 pub mod tracking;

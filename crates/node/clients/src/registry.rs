@@ -29,8 +29,9 @@ use crate::acl::{Account, Usage};
 use crate::client_buffers::{Buffer, ClientBuffers};
 use crate::reserved_connections::ReservedConnections;
 use crate::stats::{Counter, Stats};
+use crate::totals::{COUNTED_FLAGS, Census, CensusEntry, ClientTotals};
 
-/// Connection flags visible to other threads; bits of [`Client::flags`].
+/// Connection flags visible to other threads; see [`Client::has_flag`].
 pub mod mark {
     /// Queues commands after `MULTI`.
     pub const MULTI: u32 = 1;
@@ -145,7 +146,7 @@ pub struct Client {
     /// Killed by [`Client::evict`].
     evicted: AtomicBool,
     /// See [`mark`].
-    pub flags: AtomicU32,
+    flags: AtomicU32,
     /// The selected database.
     pub db: AtomicU16,
     /// The RESP version: 2 or 3.
@@ -157,7 +158,7 @@ pub struct Client {
     /// Number of queued commands; -1 outside `MULTI`.
     pub queued_commands: AtomicI32,
     /// Number of watched keys.
-    pub watched_keys: AtomicU32,
+    watched_keys: AtomicU32,
     /// Bytes received that are not executed yet.
     pub input_bytes: AtomicU32,
     /// Spare capacity of the input buffer.
@@ -201,6 +202,8 @@ pub struct Client {
     pub names: Mutex<Names>,
     /// The current blocking wait. Its type is known only to the blocking code.
     blocked: Mutex<Option<Weak<dyn Any + Send + Sync>>>,
+    /// Set while the client is registered.
+    census_entry: Mutex<Option<CensusEntry>>,
 }
 
 /// Client-supplied identification.
@@ -349,6 +352,7 @@ impl Client {
             account: ArcSwapOption::empty(),
             names: Mutex::default(),
             blocked: Mutex::default(),
+            census_entry: Mutex::default(),
         }
     }
 
@@ -500,10 +504,33 @@ impl Client {
 
     /// Sets or clears bits.
     pub fn set_flag(&self, bits: u32, on: bool) {
-        if on {
-            self.flags.fetch_or(bits, Ordering::Relaxed);
+        let changed = if on {
+            bits & !self.flags.fetch_or(bits, Ordering::Relaxed)
         } else {
-            self.flags.fetch_and(!bits, Ordering::Relaxed);
+            bits & self.flags.fetch_and(!bits, Ordering::Relaxed)
+        };
+        if changed & COUNTED_FLAGS != 0 {
+            self.recount();
+        }
+    }
+
+    /// The number of watched keys.
+    pub fn watched_keys(&self) -> u32 {
+        self.watched_keys.load(Ordering::Relaxed)
+    }
+
+    /// Sets the number of watched keys. Only the client's own task may.
+    pub fn set_watched_keys(&self, count: u32) {
+        if count != self.watched_keys() {
+            self.watched_keys.store(count, Ordering::Relaxed);
+            self.recount();
+        }
+    }
+
+    /// The state is read under the lock, so the last of several racing changes is counted.
+    fn recount(&self) {
+        if let Some(entry) = &mut *self.census_entry.lock() {
+            entry.update(self);
         }
     }
 
@@ -528,6 +555,7 @@ impl Client {
     /// EOF.
     pub fn kill(&self) {
         self.killed.store(true, Ordering::Release);
+        self.recount();
         let socket = self.socket.lock();
         if let Some(fd) = *socket {
             // SAFETY: `fd` is open while stored in `self.socket`, whose lock is held; `shutdown`
@@ -543,6 +571,7 @@ impl Client {
     pub fn evict(&self) {
         self.evicted.store(true, Ordering::Relaxed);
         self.killed.store(true, Ordering::Release);
+        self.recount();
         // A request that is arriving wakes the task anyway. Its sender would get a connection reset
         // instead of the reason if the node stopped reading now.
         let is_sending = self.buffers.get(Buffer::Input) > 0
@@ -685,7 +714,7 @@ impl Client {
             self.protocol.load(Ordering::Relaxed),
             names.lib_name,
             names.lib_version,
-            self.watched_keys.load(Ordering::Relaxed),
+            self.watched_keys(),
             self.worker(),
             if self.has_flag(mark::REDIRECT) { "r" } else { "" },
             clock::ticks_to_micros(self.busy_ticks.get()),
@@ -706,6 +735,7 @@ pub struct Clients {
     registered: RwLock<BTreeMap<u64, Arc<Client>>>,
     /// The number of registered clients, which the acceptor can read without a lock.
     registered_count: AtomicUsize,
+    census: Arc<Census>,
     /// Connections accepted but not yet registered.
     pub pending_count: AtomicUsize,
     /// The connections beyond `maxclients`.
@@ -721,6 +751,8 @@ impl Clients {
         let is_unix = matches!(peer, Peer::Named(_));
         let client = Arc::new(Client::new(id, Some(socket), peer, now, worker));
         client.set_flag(mark::UNIX, is_unix);
+        *client.census_entry.lock() = Some(CensusEntry::new(self.census.clone()));
+        client.recount();
         self.registered.write().insert(id, client.clone());
         self.registered_count.fetch_add(1, Ordering::Relaxed);
         client
@@ -730,6 +762,7 @@ impl Clients {
     pub fn unregister(&self, id: u64) {
         if let Some(client) = self.registered.write().remove(&id) {
             client.settle_usage();
+            *client.census_entry.lock() = None;
             let bytes = client.accounted_bytes.swap(0, Ordering::Relaxed);
             self.memory.fetch_sub(bytes, Ordering::Relaxed);
             self.registered_count.fetch_sub(1, Ordering::Relaxed);
@@ -779,68 +812,7 @@ impl Clients {
 
     /// Aggregates statistics over all clients.
     pub fn totals(&self) -> ClientTotals {
-        let mut totals = ClientTotals::default();
-        let now = clock::unix_now();
-        // A single pass: there may be many clients, and the lock blocks writers.
-        self.registered.read().values().for_each(|client| totals.add(client, now));
-        totals
-    }
-}
-
-/// Totals over all connections, for `INFO` and `MEMORY`.
-#[derive(Debug, Default)]
-pub struct ClientTotals {
-    /// All connections.
-    pub connections: u64,
-    /// Connections other than replicas and the master.
-    pub clients: u64,
-    /// Clients that sent a command in the last half second.
-    pub active: u64,
-    /// Blocked clients.
-    pub blocked: u64,
-    /// Blocked clients with a timeout.
-    pub with_timeout: u64,
-    /// Clients with subscriptions.
-    pub subscribed: u64,
-    /// Clients watching keys.
-    pub watching: u64,
-    /// The keys that clients watch.
-    pub watched_keys: u64,
-    /// Largest pending input of any client.
-    pub input_max: u64,
-    /// Largest pending output of any client.
-    pub output_max: u64,
-    /// Total memory usage.
-    pub memory_bytes: u64,
-    /// Memory usage and ID of the largest client.
-    pub largest: (u64, u64),
-    /// Connections per worker.
-    pub by_worker: Vec<u64>,
-}
-
-impl ClientTotals {
-    fn add(&mut self, client: &Client, now: UnixMillis) {
-        self.active += u64::from(now.0 - client.last_active.load(Ordering::Relaxed) < 512);
-        let flag = |bits| u64::from(client.has_flag(bits));
-        let watched_keys = u64::from(client.watched_keys.load(Ordering::Relaxed));
-        self.connections += 1;
-        self.clients +=
-            u64::from(!client.is_killed() && flag(mark::REPLICA) + flag(mark::MASTER) == 0);
-        self.blocked += flag(mark::BLOCKED);
-        self.with_timeout += flag(mark::BLOCKED | mark::HAS_TIMEOUT);
-        self.subscribed += flag(mark::SUBSCRIBED);
-        self.watching += u64::from(watched_keys > 0);
-        self.watched_keys += watched_keys;
-        self.input_max = self.input_max.max(client.input_bytes.load(Ordering::Relaxed).into());
-        self.output_max = self.output_max.max(client.output_bytes.load(Ordering::Relaxed));
-        let bytes = client.memory_bytes();
-        self.memory_bytes += bytes;
-        self.largest = self.largest.max((bytes, client.id));
-        let worker = usize::from(client.worker());
-        if self.by_worker.len() <= worker {
-            self.by_worker.resize(worker + 1, 0);
-        }
-        self.by_worker[worker] += 1;
+        self.census.totals(self.registered.read().values(), clock::unix_now())
     }
 }
 

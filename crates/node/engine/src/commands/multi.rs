@@ -1,7 +1,5 @@
 //! `MULTI`, `EXEC`, `DISCARD`, `WATCH`, `UNWATCH`.
 
-use std::sync::atomic::Ordering;
-
 use slotward_commands::{Access, Arg, CmdError, Command, Flags, Group, KeySpec, ProxyPolicy};
 use slotward_keyspace::{Db, Key, Locked, SlotGuard};
 
@@ -98,7 +96,7 @@ fn discard(call: &mut NodeCall<'_>) -> CommandResult {
 fn unwatch(call: &mut NodeCall<'_>) -> CommandResult {
     call.session.watched.clear();
     call.session.end_remote_watch();
-    call.caller.client.watched_keys.store(0, Ordering::Relaxed);
+    call.caller.client.set_watched_keys(0);
     call.reply.ok();
     Ok(())
 }
@@ -157,5 +155,5 @@ fn watch_key(call: &mut NodeCall<'_>, key: &Key<'_>, guard: SlotGuard<'static>) 
         (view.watch(key), presence)
     });
     let count = u32::try_from(call.session.watched.len()).unwrap_or(u32::MAX);
-    call.caller.client.watched_keys.store(count, Ordering::Relaxed);
+    call.caller.client.set_watched_keys(count);
 }

@@ -164,6 +164,6 @@ impl ClientSession {
         self.client.queued_bytes.store(0, Ordering::Relaxed);
         self.client.buffers.set(Buffer::State, self.client.state_bytes.load(Ordering::Relaxed));
         self.client.queued_commands.store(-1, Ordering::Relaxed);
-        self.client.watched_keys.store(0, Ordering::Relaxed);
+        self.client.set_watched_keys(0);
     }
 }

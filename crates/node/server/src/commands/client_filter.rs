@@ -1,5 +1,6 @@
 //! Filters for `CLIENT LIST` and `CLIENT KILL`. A client must match all conditions.
 
+use std::collections::BTreeSet;
 use std::mem::discriminant;
 use std::sync::atomic::Ordering;
 
@@ -168,7 +169,15 @@ impl Filter {
 
     /// Returns the matching connections, oldest first.
     pub(super) fn find(&self, call: &NodeCall<'_>) -> Vec<std::sync::Arc<Client>> {
-        let mut clients = call.node.clients.all();
+        let registry = &call.node.clients;
+        let ids = self.conditions.iter().find_map(|condition| match condition {
+            (false, Condition::Ids(ids)) => Some(ids.iter().collect::<BTreeSet<_>>()),
+            _ => None,
+        });
+        let mut clients = match ids {
+            Some(ids) => ids.into_iter().filter_map(|id| registry.get(*id)).collect(),
+            None => registry.all(),
+        };
         clients.retain(|client| {
             let is_skipped = self.skip_me && client.id == call.caller.client.id;
             !is_skipped

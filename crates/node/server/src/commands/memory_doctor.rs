@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
-use slotward_clients::registry::ClientTotals;
+use slotward_clients::totals::ClientTotals;
 use slotward_engine::commands::call::{HandlerFuture, NodeCall};
 use slotward_keyspace::{DbIndex, ExpiryPolicy};
 use slotward_runtime::memory::{self, human_bytes};
