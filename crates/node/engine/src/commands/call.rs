@@ -199,7 +199,7 @@ impl NodeCall<'_> {
         db: DbIndex,
         work: impl FnOnce(&mut Db<'_>, &mut Self) -> R,
     ) -> R {
-        let node = self.node.clone();
+        let node = self.node;
         let now = self.now;
         let live = self.live;
         let limits = &live.data.limits;
@@ -212,7 +212,7 @@ impl NodeCall<'_> {
             self.locked = Some(locked);
             return result;
         }
-        let worker = self.worker.clone();
+        let worker = self.worker;
         let (_barrier, guard) = worker.lock(slot).await;
         let mut locked = Locked::from(guard);
         let mut view = Db::new(node.keyspace, &mut locked, db, now, policy, limits);

@@ -302,9 +302,9 @@ fn list(call: &mut NodeCall<'_>) -> CommandResult {
 }
 
 fn users(call: &mut NodeCall<'_>) -> CommandResult {
-    let users = call.node.acl.users();
-    call.reply.array(users.iter().len());
-    users.iter().for_each(|(name, _)| call.reply.bulk(name));
+    let accounts = call.node.acl.accounts();
+    call.reply.array(accounts.len());
+    accounts.iter().for_each(|account| call.reply.bulk(&account.name));
     Ok(())
 }
 

@@ -160,6 +160,7 @@ fn keys<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
         let mut slots_visited = 0;
         while let Some(slot) = next.and_then(|from| next_visible_slot(call.node, db, from)) {
             call.in_slot(slot, db, |view, call| {
+                call.node.keyspace.prefetch_for_scan(db, slot);
                 let mut cursor = 0;
                 loop {
                     cursor = view.scan_keys(slot, cursor, &mut |entry| {
