@@ -178,10 +178,12 @@ impl Sentinel {
             .map_err(|source| SentinelError::Dir { path: config.dir.clone(), source })?;
         let group_failure = failure.clone();
         let group_auth = Arc::clone(&auth);
+        let group_control = handle.clone();
         let (group, topology) = raft.run(async move {
             let applied = Arc::new(move |topology| {
                 group_auth.on_topology(&topology);
                 drop(applied.send(topology));
+                group_control.count_change();
             });
             Group::start(group_config, applied, group_failure).await
         })?;

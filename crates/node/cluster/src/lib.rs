@@ -25,6 +25,7 @@ use crate::cached_sockets::CachedSockets;
 pub struct Cluster {
     /// Connections to other servers, for `MIGRATE` and fan-out queries.
     pub cached_sockets: CachedSockets,
+    replies: slotward_topology::ReplyCache,
 }
 
 impl Subsystem for Cluster {

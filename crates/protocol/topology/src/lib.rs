@@ -19,6 +19,7 @@ mod ranges;
 pub mod rebalance;
 mod redirect;
 mod render;
+mod reply_cache;
 mod safety;
 mod slot_map;
 pub mod survival;
@@ -37,6 +38,7 @@ pub use patch::TopologyPatch;
 pub use ranges::{InvalidRange, SlotRanges, to_ranges};
 pub use redirect::{CROSS_SLOT, ClusterDown, Route};
 pub use render::{BusLink, BusTraffic, TopologyView, info, links, nodes, replicas, shards, slots};
+pub use reply_cache::ReplyCache;
 pub use safety::{SafetyReport, ShardSettings};
 pub use slot_map::SlotMap;
 pub use topology::{

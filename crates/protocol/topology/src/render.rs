@@ -474,6 +474,35 @@ mod tests {
     }
 
     #[test]
+    fn cached_replies_follow_each_of_their_inputs() {
+        let cache = crate::ReplyCache::default();
+        let mut moved = topology();
+        moved.nodes.get_mut(&id(1)).unwrap().port = 9;
+        let topologies = [topology(), moved].map(Arc::new);
+        let healths = [health(), Health::default()];
+        let clients =
+            [None, Some("nat".into())].map(|host| Viewpoint { host, ..Viewpoint::default() });
+        // A Gray code changes one input at a time. Each case runs twice.
+        for case in (0..64).map(|step| (step / 2) ^ (step / 4)) {
+            let pick = |input: usize| case >> input & 1;
+            let topology = &topologies[pick(0)];
+            let view = view(topology, &healths[pick(1)], [Some(1), Some(6)][pick(2)]);
+            let view = TopologyView { client: &clients[pick(3)], ..view };
+            let text = |write: &dyn Fn(&mut Reply)| {
+                reply([Protocol::Resp2, Protocol::Resp3][pick(4)], write)
+            };
+            assert_eq!(
+                text(&|out| cache.slots(topology, &view, out)),
+                text(&|out| slots(&view, out))
+            );
+            assert_eq!(
+                text(&|out| cache.shards(topology, &view, out)),
+                text(&|out| shards(&view, out))
+            );
+        }
+    }
+
+    #[test]
     fn shards_are_maps_in_resp3() {
         let (mut topology, health) = (topology(), health());
         topology.nodes.get_mut(&id(6)).unwrap().zone = "z1".to_owned();

@@ -24,6 +24,7 @@ mod voters;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use slotward_failover::{
@@ -156,6 +157,7 @@ type Outbox = mpsc::Sender<Result<SentinelMessage, tonic::Status>>;
 #[derive(Clone)]
 pub(crate) struct Control {
     inbox: mpsc::Sender<Message>,
+    changes: Arc<AtomicU64>,
     /// The Pub/Sub events.
     pub(crate) events: Events,
 }
@@ -169,7 +171,7 @@ impl Control {
     /// Creates a handle and the task's inbox.
     pub(crate) fn new() -> (Control, Inbox) {
         let (inbox, messages) = mpsc::channel(INBOX_CAPACITY);
-        (Control { inbox, events: Events::new() }, Inbox { messages })
+        (Control { inbox, changes: Arc::default(), events: Events::new() }, Inbox { messages })
     }
 
     /// Returns a snapshot of the sentinel's state, or `None` during shutdown.
@@ -177,6 +179,16 @@ impl Control {
         let (reply, view) = oneshot::channel();
         self.inbox.send(Message::SentinelView(reply)).await.ok()?;
         view.await.ok()
+    }
+
+    /// A count that grows before anyone can learn of a change of the topology or the nodes' health.
+    pub(crate) fn changes(&self) -> u64 {
+        self.changes.load(Ordering::SeqCst)
+    }
+
+    /// Counts a change that the task is making, or will make before it builds another view.
+    pub(crate) fn count_change(&self) {
+        self.changes.fetch_add(1, Ordering::SeqCst);
     }
 
     /// Requests a manual failover, as `SENTINEL FAILOVER` does. Returns false, and requests nothing,
@@ -615,6 +627,7 @@ impl Task {
     }
 
     fn step(&mut self, event: SentinelEvent) {
+        self.context.control.count_change();
         let mut effects = std::mem::take(&mut self.effects);
         let heard = match &event {
             SentinelEvent::FromNode(_, ToSentinel::Heartbeat(beat)) => Some(beat.from.node),

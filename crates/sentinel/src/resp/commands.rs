@@ -143,11 +143,13 @@ static CLUSTER: &[Row] = &[
         Ok(())
     }),
     Row::new("shards", 2, FAST, ("7.0.0", "Describes the shards."), |call| {
-        slotward_topology::shards(&cluster_view(call.view, &call.session.viewpoint), call.reply);
+        let view = cluster_view(call.view, &call.session.viewpoint);
+        call.server.cluster_replies.shards(&call.view.topology, &view, call.reply);
         Ok(())
     }),
     Row::new("slots", 2, FAST, ("3.0.0", "Lists slot ranges and their nodes."), |call| {
-        slotward_topology::slots(&cluster_view(call.view, &call.session.viewpoint), call.reply);
+        let view = cluster_view(call.view, &call.session.viewpoint);
+        call.server.cluster_replies.slots(&call.view.topology, &view, call.reply);
         Ok(())
     }),
 ];

@@ -20,6 +20,7 @@ mod tracking;
 mod translate;
 mod user_files;
 mod users;
+mod view_cache;
 mod watched;
 
 pub(crate) use internal::{authorize_http, run_command};

@@ -12,7 +12,7 @@ use slotward_commands::{CommandLookup, Flags};
 use slotward_resp::{Args, CommandDecoder, Decoded, Limits, Reply, Span};
 use slotward_system::SpareDescriptor;
 use slotward_tls::{Handshakes, Tls, Wire};
-use slotward_topology::{EndpointType, Viewpoint};
+use slotward_topology::{EndpointType, ReplyCache, Viewpoint};
 use slotward_types::glob_match;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::net::TcpListener;
@@ -27,7 +27,8 @@ use super::pause::Pause;
 use super::sentinel::NO_MAJORITY;
 use super::session::{ReplyMode, Session};
 use super::table::TABLE;
-use super::{translate, user_files, users, watched};
+use super::view_cache::ViewCache;
+use super::{user_files, users, watched};
 use crate::config::SentinelConfig;
 use crate::control::Control;
 use crate::encryption;
@@ -55,6 +56,8 @@ const WRITE_BYTES: usize = 256 << 10;
 pub(crate) struct Server {
     /// Handle to the control task.
     pub(crate) control: Control,
+    views: ViewCache,
+    pub(super) cluster_replies: ReplyCache,
     /// This sentinel.
     pub(crate) me: Member,
     /// The port that clients connect to.
@@ -122,6 +125,8 @@ impl Server {
         let idle_timeout = Duration::from_secs(settings.timeout);
         Ok(Server {
             control,
+            views: ViewCache::default(),
+            cluster_replies: ReplyCache::default(),
             me,
             port: config.port,
             config_file: config
@@ -456,8 +461,8 @@ impl Connection {
     }
 
     async fn run_command(&mut self, args: Args<'_>, reply: &mut Reply) -> io::Result<Next> {
-        let Some(view) = self.server.control.view().await else { return Ok(Next::Close) };
-        let view = translate::view(view, &self.session.viewpoint);
+        let view = self.server.views.get(&self.server.control, &self.session.viewpoint);
+        let Some(view) = view.await else { return Ok(Next::Close) };
         let mut call = Call {
             server: &self.server,
             session: &mut self.session,
@@ -474,7 +479,7 @@ impl Connection {
                 self.session.is_subscribed().then(|| self.server.control.events.subscribe());
         }
         match then {
-            FollowUp::Nothing => {}
+            FollowUp::Nothing => return Ok(Next::Continue),
             FollowUp::Close => return Ok(Next::Close),
             FollowUp::FailOver(request) => {
                 if self.server.control.fail_over(request).await {
@@ -505,6 +510,8 @@ impl Connection {
             }
             FollowUp::Stop => return Ok(Next::Stop),
         }
+        // The next view must wait for what this command has sent to the control task.
+        self.server.control.count_change();
         Ok(Next::Continue)
     }
 

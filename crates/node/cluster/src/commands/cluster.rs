@@ -525,11 +525,15 @@ fn nodes(call: &mut NodeCall<'_>) -> CommandResult {
 }
 
 fn slots(call: &mut NodeCall<'_>) -> CommandResult {
-    view(call, |view, call, _| slotward_topology::slots(view, call.reply))
+    view(call, |view, call, map| {
+        call.node.subsystem::<crate::Cluster>().replies.slots(map.topology(), view, call.reply);
+    })
 }
 
 fn shards(call: &mut NodeCall<'_>) -> CommandResult {
-    view(call, |view, call, _| slotward_topology::shards(view, call.reply))
+    view(call, |view, call, map| {
+        call.node.subsystem::<crate::Cluster>().replies.shards(map.topology(), view, call.reply);
+    })
 }
 
 fn links(call: &mut NodeCall<'_>) -> CommandResult {
