@@ -280,9 +280,7 @@ impl<'l> Loader<'l> {
                     to.db = DbIndex(index.ok_or(LoadError::NoSuchDatabase(number))?);
                 }
                 RdbItem::Event(Event::Aux { name, value }) if name == Placement::AUX.as_bytes() => {
-                    let data_bytes = metadata.aux.get("used-mem").and_then(|it| it.parse().ok());
-                    let spill = self.spill.as_ref().zip(data_bytes);
-                    to.placement = spill.and_then(|(spill, bytes)| spill.placement(&value, bytes));
+                    to.placement = self.spill.as_ref().and_then(|spill| spill.placement(&value));
                 }
                 RdbItem::Event(Event::Entry(entry)) => self.insert(to, &mut vec![entry]),
                 RdbItem::Event(Event::End) => return Ok(()),
@@ -435,8 +433,9 @@ impl<'l> Loader<'l> {
             let limits = &self.live.data.limits;
             let mut view = Db::new(keyspace, locked, db, self.now, policy, limits);
             view.insert(&key, value, expires_at);
+            let spill = self.spill.as_ref().filter(|spill| !spill.keeps(&view, &key, placement));
             drop(view);
-            if let Some(spill) = self.spill.as_ref().filter(|spill| !spill.keeps(&key, placement)) {
+            if let Some(spill) = spill {
                 *held = None;
                 spill.offload(db, &key, &|| self.is_stopped());
             }

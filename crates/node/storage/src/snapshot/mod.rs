@@ -135,7 +135,8 @@ impl PreparedSnapshot {
                 .extend(crate::aof::outdated::snapshot_aux(&self.node, self.node.stats.changes()));
         }
         if self.node.tier().is_some_and(|tier| tier.store.live_bytes() > 0) {
-            self.preamble.extra_aux.push((Placement::AUX, Placement::Memory.name().to_owned()));
+            let text = Placement::Memory.text(self.node.live.load().maxmemory);
+            self.preamble.extra_aux.push((Placement::AUX, text));
         }
         self.options.field_ttls = keyspace.has_expiring_fields();
         let keys = keyspace.total_keys();
@@ -338,7 +339,8 @@ impl Snapshot {
                 self.emit_chunks(&mut yielder, &mut emit)?;
             }
             if !remaining.is_empty() {
-                self.sink.writer.lock().aux(Placement::AUX, Placement::Tier.name().as_bytes());
+                let text = Placement::Tier.text(self.node.live.load().maxmemory);
+                self.sink.writer.lock().aux(Placement::AUX, text.as_bytes());
             }
             remaining.read(self.node.keyspace, |db, entry| {
                 self.write_remaining(db, entry, &mut yielder, &mut emit)

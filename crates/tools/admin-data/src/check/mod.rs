@@ -131,6 +131,7 @@ impl RdbSummary {
     fn record(&mut self, event: Event, db: &mut u64) {
         match event {
             Event::Select(number) => *db = number,
+            Event::Aux { name, .. } if name == b"slotward-placement" => {}
             // There can be thousands of these, with binary values.
             Event::Aux { name, .. }
                 if name == b"slotward-crdt"

@@ -34,11 +34,11 @@ impl Placement {
     /// The auxiliary field with the placement of the values that follow it.
     pub const AUX: &str = "slotward-placement";
 
-    /// The value of that field.
-    pub fn name(self) -> &'static str {
+    /// The value of that field, on a node with this limit.
+    pub fn text(self, maxmemory: u64) -> String {
         match self {
-            Placement::Memory => "memory",
-            Placement::Tier => "tier",
+            Placement::Memory => "memory".to_owned(),
+            Placement::Tier => format!("tier {maxmemory}"),
         }
     }
 }
@@ -65,18 +65,28 @@ impl<'l> Spill<'l> {
         })
     }
 
-    /// The placement with this name, unless memory has room for all `data_bytes` anyway.
-    pub fn placement(&self, name: &[u8], data_bytes: u64) -> Option<Placement> {
+    /// The placement that this [text](Placement::text) names, if this node should follow it. With
+    /// much more memory than the snapshot's source, it has better use for that memory.
+    pub fn placement(&self, text: &[u8]) -> Option<Placement> {
         let maxmemory = self.live.maxmemory;
-        let is_short = maxmemory > 0 && data_bytes >= percent_of(maxmemory, AMPLE_PERCENT);
-        let placements = [Placement::Memory, Placement::Tier];
-        placements.into_iter().find(|placement| is_short && placement.name().as_bytes() == name)
+        match String::from_utf8_lossy(text).split_once(' ') {
+            _ if maxmemory == 0 => None,
+            Some(("tier", source_maxmemory)) => {
+                let is_alike =
+                    percent_of(maxmemory, AMPLE_PERCENT) <= source_maxmemory.parse().ok()?;
+                is_alike.then_some(Placement::Tier)
+            }
+            _ => (text == b"memory").then_some(Placement::Memory),
+        }
     }
 
     /// Whether the value that was just loaded stays in memory. If cold values filled the memory that
     /// is still free, the later keys would displace hot and cold ones alike.
-    pub fn keeps(&self, key: &Key<'_>, placement: Option<Placement>) -> bool {
-        if placement == Some(Placement::Memory) {
+    pub fn keeps(&self, db: &Db<'_>, key: &Key<'_>, placement: Option<Placement>) -> bool {
+        // Small values never move, and would only blur the counts of the others.
+        if placement == Some(Placement::Memory)
+            && db.stored_bytes(key) >= self.tiering.value_bytes_min()
+        {
             self.tiering.mark_as_hot(key.hash);
         }
         placement != Some(Placement::Tier) && !self.is_needed()
