@@ -195,7 +195,7 @@ impl Node {
     /// Whether snapshots hold so much old data that writers must not add to it freely.
     pub(crate) fn snapshots_hold_too_much(&self) -> bool {
         let limit = SNAPSHOT_BYTES_MIN.max(self.keyspace.memory_used() / SNAPSHOT_SHARE_DIVISOR);
-        self.snapshot_bytes() > limit
+        self.snapshot_bytes() > limit + SpareBuffers::total()
     }
 
     /// Updates the baseline of [`Node::snapshot_bytes`]. Call periodically.
