@@ -96,7 +96,11 @@ def test_tls_handshakes_use_several_threads(start, folder):
 
 def test_clients_that_take_turns_on_the_exclusive_lock_share_a_worker(start_node):
     node = start_node("--io-threads", 4)
-    queues, other = [resp.Connection(node.port) for _ in range(4)], resp.Connection(node.port)
+    *queues, other = connections = [resp.Connection(node.port) for _ in range(5)]
+    for connection in connections:
+        # As current libraries do by default.
+        connection.call("HELLO", 3)
+        assert connection.call("CLIENT", "MAINT_NOTIFICATIONS", "ON") == resp.Status(b"OK")
     before = about(other)["io-thread"]
     assert len({about(connection)["io-thread"] for connection in queues}) == 4
 

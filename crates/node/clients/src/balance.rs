@@ -7,7 +7,7 @@
 //! Connections that mostly hold the multi-slot lock exclusively, as those of job queues do, take
 //! turns anyway. They gather on the first worker while it has room, which saves a wakeup per turn.
 
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
 use slotward_types::Millis;
 
@@ -19,8 +19,10 @@ const BUSY_LOAD_MIN: u64 = 600_000;
 const DIFFERENCE_MIN: u64 = 250_000;
 /// The worker on which connections gather.
 const GATHERING_WORKER: usize = 0;
-/// It takes connections up to this load. That is well below busy, so that they do not bounce back.
-const GATHERED_LOAD_MAX: u64 = 400_000;
+/// It takes connections up to the first load, and sheds them from the second. Other workers could
+/// take over only their I/O, at the price of a wakeup.
+const GATHERED_LOAD_MAX: u64 = 850_000;
+const SATURATED_LOAD_MIN: u64 = 950_000;
 /// A connection gathers once it has had this many more exclusive batches than others.
 const EXCLUSIVE_LEAD: u8 = 32;
 /// The system calls of a batch, which are not measured.
@@ -37,6 +39,7 @@ pub struct WorkerLoad {
     target: AtomicUsize,
     /// The load that may still gather here.
     room: AtomicU64,
+    is_saturated: AtomicBool,
 }
 
 /// One connection's load.
@@ -62,7 +65,8 @@ impl ConnectionLoad {
     /// Whether the connection belongs on [`GATHERING_WORKER`].
     #[inline]
     fn should_gather(&self) -> bool {
-        self.exclusive_lead == EXCLUSIVE_LEAD
+        // Until a second has ended, its load is unknown.
+        self.exclusive_lead == EXCLUSIVE_LEAD && self.last > 0
     }
 }
 
@@ -121,10 +125,17 @@ pub fn claim_target(
     from: usize,
     connection: &ConnectionLoad,
 ) -> Option<usize> {
-    let gathers = from != GATHERING_WORKER
-        && connection.should_gather()
-        && workers[GATHERING_WORKER].claim_room(connection);
-    if gathers { Some(GATHERING_WORKER) } else { workers[from].claim_move(connection) }
+    let gathering = &workers[GATHERING_WORKER];
+    if from == GATHERING_WORKER {
+        let stays = connection.exclusive_lead > EXCLUSIVE_LEAD / 2
+            && !gathering.is_saturated.load(Ordering::Relaxed);
+        if stays {
+            return None;
+        }
+    } else if connection.should_gather() && gathering.claim_room(connection) {
+        return Some(GATHERING_WORKER);
+    }
+    workers[from].claim_move(connection)
 }
 
 /// Compares the workers' loads.
@@ -148,6 +159,8 @@ impl Balancer {
         let (gathered_load, _) = loads[GATHERING_WORKER];
         let room = GATHERED_LOAD_MAX.saturating_sub(gathered_load);
         workers[GATHERING_WORKER].room.store(room, Ordering::Relaxed);
+        let is_saturated = gathered_load >= SATURATED_LOAD_MIN;
+        workers[GATHERING_WORKER].is_saturated.store(is_saturated, Ordering::Relaxed);
         loads.sort_unstable();
         for (&(load, index), &(other_load, other)) in loads.iter().zip(loads.iter().rev()) {
             let difference = load.saturating_sub(other_load);
@@ -208,13 +221,14 @@ mod tests {
     #[test]
     fn exclusive_connections_gather_while_the_worker_has_room() {
         assert_eq!(gathered(vec![(0, 50), (1, 50), (2, 50), (2, 50)]), [4, 0, 0]);
-        assert_eq!(gathered(vec![(1, 150), (1, 150), (2, 150), (2, 150)]), [2, 0, 2]);
-        assert_eq!(gathered(vec![(0, 150); 6]), [3, 3, 0], "a busy worker still sheds them");
+        assert_eq!(gathered([[(1, 150); 4], [(2, 150); 4]].concat()), [5, 0, 3]);
+        assert_eq!(gathered(vec![(0, 150); 6]), [6, 0, 0], "a busy worker keeps them");
+        assert_eq!(gathered(vec![(0, 150); 7]), [5, 2, 0], "a saturated one sheds them");
     }
 
     #[test]
     fn an_occasional_exclusive_batch_moves_no_connection() {
-        let mut load = ConnectionLoad::default();
+        let mut load = ConnectionLoad { last: 1000, ..ConnectionLoad::default() };
         for batch in 0..1000 {
             load.record_locking(batch % 20 < 10);
             assert!(!load.should_gather());

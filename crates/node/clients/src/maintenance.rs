@@ -1,7 +1,7 @@
 //! Maintenance notifications: RESP3 push messages about handovers and slot moves.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 use slotward_config::Settings;
@@ -148,6 +148,8 @@ enum Operation {
 struct State {
     running: BTreeMap<Operation, Arc<Notification>>,
     sequence: i64,
+    /// Lives while a worker has yet to deliver it.
+    latest: Weak<Notification>,
     /// The end of the last handover, and the new master's host and port.
     successor: Option<(UnixMillis, (String, u16))>,
 }
@@ -197,6 +199,7 @@ impl State {
             slots,
             context: context.clone(),
         });
+        self.latest = Arc::downgrade(&notification);
         pubsub.notify_maintenance(&notification);
         notification
     }
@@ -231,6 +234,14 @@ impl Maintenance {
     /// The notifications that a new client has missed.
     pub fn running(&self) -> Vec<Arc<Notification>> {
         self.0.lock().running.values().cloned().collect()
+    }
+
+    /// Assigns the client to another worker, unless it is pinned or a notification is under way.
+    /// Each worker delivers to its own clients, so one that moved meanwhile could miss it.
+    pub fn try_set_worker(&self, client: &Client, worker: u16) -> bool {
+        let state = self.0.lock();
+        let is_quiet = state.running.is_empty() && state.latest.strong_count() == 0;
+        (is_quiet || !client.has_flag(mark::MAINTENANCE)) && client.try_set_worker(worker)
     }
 
     /// Call before a master pauses its clients.

@@ -222,7 +222,7 @@ impl LocalSubscribers {
     }
 
     /// Delivers an item to its recipients' mailboxes and returns their number.
-    fn deliver(&self, delivery: &Delivery, limit: &BufferLimit) -> usize {
+    fn deliver(&self, delivery: &Delivery, worker: u16, limit: &BufferLimit) -> usize {
         match delivery {
             Delivery::Message { audience, scope, name, body } => {
                 let Some(subscribers) = self.subscribers[scope.index()].get(name) else { return 0 };
@@ -259,6 +259,8 @@ impl LocalSubscribers {
             Delivery::Maintenance(notification) => self
                 .mailboxes
                 .values()
+                // A client that is moving has a mailbox on both workers.
+                .filter(|mailbox| mailbox.client().worker() == worker)
                 .filter(|mailbox| mailbox.put_notification(notification, limit))
                 .count(),
             Delivery::SlotsChanged => 1,
@@ -327,7 +329,7 @@ impl Receiver<'_> {
         while deliveries < deliveries_max
             && let Some(delivery) = pending.pop_front()
         {
-            let receivers = local.deliver(&delivery, &self.limit);
+            let receivers = local.deliver(&delivery, self.index, &self.limit);
             deliveries += receivers;
             bytes += delivery.bytes();
             delivered.mailbox_bytes += delivery.bytes() * receivers as u64;
@@ -350,7 +352,7 @@ impl Receiver<'_> {
         let mut bytes = 0;
         let mut slots_changed = false;
         for delivery in &pending {
-            local.deliver(delivery, &self.limit);
+            local.deliver(delivery, self.index, &self.limit);
             bytes += delivery.bytes();
             slots_changed |= matches!(delivery, Delivery::SlotsChanged);
         }

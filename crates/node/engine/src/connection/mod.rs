@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 use slotward_clients::balance::ConnectionLoad;
 use slotward_clients::pubsub::Mailbox;
-use slotward_clients::registry::{Client, mark};
+use slotward_clients::registry::Client;
 use slotward_replication::Peer;
 use slotward_runtime::stream::Stream;
 
@@ -91,7 +91,7 @@ impl Conn {
     pub fn is_movable(&self) -> bool {
         let client = &self.caller.client;
         // Other threads address push messages to a worker.
-        let is_addressed = client.has_flag(mark::MAINTENANCE) || client.is_pinned();
+        let is_addressed = client.is_pinned();
         let has_replies = self.output.role().is_some() || self.output.buffer.is_some();
         self.session.is_empty() && !is_addressed && !has_replies
     }

@@ -510,10 +510,20 @@ async fn serve_batch(
     if batch.conn.session.receives_pushes {
         batch.context().deliver_messages();
     }
-    let exclusive_locks = worker.stats.exclusive_locks.get();
-    let (result, busy_ticks) =
-        clock::time_polls(pin!(batch.run(&mut buffer, &mut input.decoder))).await;
-    batch.conn.load.record_locking(worker.stats.exclusive_locks.get() != exclusive_locks);
+    let mut was_exclusive = false;
+    let (result, busy_ticks) = {
+        let mut run = pin!(batch.run(&mut buffer, &mut input.decoder));
+        // Other connections run only between polls, so the locks taken in one are this batch's.
+        let counted = std::future::poll_fn(|context| {
+            let locks_before = worker.stats.exclusive_locks.get();
+            let poll = run.as_mut().poll(context);
+            was_exclusive |= worker.stats.exclusive_locks.get() != locks_before;
+            poll
+        });
+        clock::time_polls(pin!(counted)).await
+    };
+    // `MONITOR` makes every script exclusive, but only while it lasts.
+    batch.conn.load.record_locking(was_exclusive && !worker.node.observe.has_watchers());
     batch.publish_client_state(busy_ticks);
     let remainder = match result {
         Ok(remainder) if !remainder.ends_connection => remainder,

@@ -57,7 +57,10 @@ pub(super) async fn try_reassign(
         return None;
     }
     // A push message may have arrived meanwhile.
-    if !conn.is_movable() || !conn.caller.client.try_set_worker(target as u16) {
+    if !conn.is_movable() {
+        return None;
+    }
+    if !worker.node.cluster.maintenance.try_set_worker(&conn.caller.client, target as u16) {
         return None;
     }
     Some(destination)
