@@ -80,7 +80,13 @@ impl Chunk {
             let stride = elements.len() / count;
             let head = codec::text_header_len(width);
             for index in 0..count {
-                wild_copy(&mut buffer, index * width, elements, index * stride + head, width);
+                codec::wild_copy(
+                    &mut buffer,
+                    index * width,
+                    elements,
+                    index * stride + head,
+                    width,
+                );
             }
         }
         let buffer = buffer.into();
@@ -128,7 +134,7 @@ impl Chunk {
         for index in 0..self.count() {
             let at = index * (width + 2);
             out[at] = codec::short_text_code(width);
-            wild_copy(out, at + 1, &self.buffer, self.start as usize + index * width, width);
+            codec::wild_copy(out, at + 1, &self.buffer, self.start as usize + index * width, width);
             out[at + 1 + width] = to_u32(width + 1) as u8;
         }
     }
@@ -468,9 +474,11 @@ fn count_and_width(elements: &[u8]) -> Result<(usize, usize), InvalidPack> {
     let mut width = None;
     while at < elements.len() {
         let end = codec::checked_end(elements, at).ok_or(InvalidPack)?;
-        let len = match codec::read_bare(elements, at).0 {
+        let len = match (width != Some(0)).then(|| codec::read_bare(elements, at).0) {
             // The fixed-width copy assumes the shortest header.
-            Item::Bytes(text) if end - at == codec::encoded_len_of_text(text.len()) => text.len(),
+            Some(Item::Bytes(text)) if end - at == codec::encoded_len_of_text(text.len()) => {
+                text.len()
+            }
             _ => 0,
         };
         width = Some(if width.is_none_or(|width| width == len) { len } else { 0 });
@@ -478,22 +486,6 @@ fn count_and_width(elements: &[u8]) -> Result<(usize, usize), InvalidPack> {
         count += 1;
     }
     Ok((count, width.unwrap_or(0)))
-}
-
-/// Copies a string, possibly clobbering the bytes after it in `out`, which the caller overwrites
-/// later. For short strings this is much faster than an exact-length `memcpy`.
-#[inline]
-fn wild_copy(out: &mut [u8], to: usize, source: &[u8], from: usize, len: usize) {
-    // Use a fixed length: the compiler would turn a word loop back into `memcpy`.
-    const SHORT: usize = 32;
-    if len <= SHORT
-        && let Some(text) = source[from..].first_chunk::<SHORT>()
-        && let Some(out) = out[to..].first_chunk_mut::<SHORT>()
-    {
-        *out = *text;
-    } else {
-        out[to..to + len].copy_from_slice(&source[from..from + len]);
-    }
 }
 
 /// Allocates a buffer rounded up to the allocator's size class. Classes are spaced widely enough

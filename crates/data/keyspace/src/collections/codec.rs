@@ -237,6 +237,7 @@ pub(crate) fn skip_bare(bytes: &[u8], at: usize) -> usize {
     match bytes[at] {
         0..=0x7f => at + 1,
         code @ 0x80..=0xbf => at + 1 + usize::from(code & 0x3f),
+        0xc0..=0xdf => at + 2,
         _ => at + body_at(bytes, at).0,
     }
 }
@@ -270,8 +271,12 @@ pub(crate) fn step_back(bytes: &[u8], at: usize) -> usize {
 #[inline]
 pub(crate) fn checked_end(bytes: &[u8], at: usize) -> Option<usize> {
     let rest = bytes.get(at..)?;
-    let head = match *rest.first()? {
-        0..=0xdf | 0xf1..=0xf4 => 1,
+    // Most elements are short, with a back length of one byte.
+    if let 0..=0xdf | 0xf1..=0xf4 = *rest.first()? {
+        let body = skip_bare(rest, 0);
+        return (usize::from(*rest.get(body)?) == body).then_some(at + body + 1);
+    }
+    let head = match rest[0] {
         0xe0..=0xef => 2,
         0xf0 => 5,
         _ => return None,
@@ -286,8 +291,23 @@ pub(crate) fn checked_end(bytes: &[u8], at: usize) -> Option<usize> {
     }
     let mut expected = [0; 5];
     write_back_len(&mut expected, body);
-    // A comparison of slices would call `memcmp` for each element.
-    rest[body..body + width].iter().eq(&expected[..width]).then_some(at + body + width)
+    (rest[body..body + width] == expected[..width]).then_some(at + body + width)
+}
+
+/// Copies a string, possibly clobbering the bytes after it in `out`, which the caller overwrites
+/// later. For short strings this is much faster than an exact-length `memcpy`.
+#[inline]
+pub(crate) fn wild_copy(out: &mut [u8], to: usize, source: &[u8], from: usize, len: usize) {
+    // Use a fixed length: the compiler would turn a word loop back into `memcpy`.
+    const SHORT: usize = 32;
+    if len <= SHORT
+        && let Some(text) = source[from..].first_chunk::<SHORT>()
+        && let Some(out) = out[to..].first_chunk_mut::<SHORT>()
+    {
+        *out = *text;
+    } else {
+        out[to..to + len].copy_from_slice(&source[from..from + len]);
+    }
 }
 
 #[cfg(test)]

@@ -109,11 +109,12 @@ impl Pack {
             .copy_from_slice(&u16::try_from(count).unwrap_or(COUNT_UNKNOWN).to_le_bytes());
         let mut from = 0;
         let mut to = HEADER;
+        let out = &mut *bytes;
         while from < elements.len() {
             let end = codec::skip_bare(elements, from);
-            bytes[to..to + end - from].copy_from_slice(&elements[from..end]);
+            codec::wild_copy(out, to, elements, from, end - from);
             to += end - from;
-            from = codec::skip(elements, from);
+            from = end + codec::back_len(end - from);
         }
         Ok(Pack { bytes })
     }
@@ -133,18 +134,21 @@ impl Pack {
     /// Appends the sequence as a listpack.
     pub fn write_listpack(&self, out: &mut Vec<u8>) {
         let begin = out.len();
-        // Back lengths of most elements are one byte.
-        out.reserve(LISTPACK_HEADER + self.bytes.len() + self.len() + 1);
-        out.extend_from_slice(&[0; LISTPACK_HEADER]);
-        let mut at = self.start();
-        while at < self.end() {
-            let next = self.skip(at);
-            out.extend_from_slice(&self.bytes[at..next]);
-            let mut back = [0; 5];
-            codec::write_back_len(&mut back, next - at);
-            out.extend_from_slice(&back[..codec::back_len(next - at)]);
-            at = next;
+        // An element's back length has one byte, and at most another for each 128 of its own.
+        out.resize(
+            begin + LISTPACK_HEADER + self.bytes.len() + self.bytes.len() / 128 + self.len() + 1,
+            0,
+        );
+        let bytes = self.raw_bytes();
+        let (mut at, mut to) = (HEADER, begin + LISTPACK_HEADER);
+        while at < bytes.len() {
+            let body = codec::skip_bare(bytes, at) - at;
+            codec::wild_copy(out, to, bytes, at, body);
+            codec::write_back_len(&mut out[to + body..], body);
+            at += body;
+            to += body + codec::back_len(body);
         }
+        out.truncate(to);
         out.push(END);
         let total = u32::try_from(out.len() - begin).expect("a listpack is below 4 GiB");
         out[begin..begin + 4].copy_from_slice(&total.to_le_bytes());
