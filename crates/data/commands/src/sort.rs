@@ -294,6 +294,7 @@ enum Weight {
 /// Resolves a pattern for an element.
 type Resolve<'a> = dyn FnMut(&[u8], &[u8]) -> Result<Option<Vec<u8>>, CmdError> + 'a;
 
+/// Sorts the elements, as far as `LIMIT` reaches.
 fn sort_elements(
     options: &Options<'_>,
     elements: &mut Vec<Vec<u8>>,
@@ -313,7 +314,7 @@ fn sort_elements(
             };
         weighted.push((weight, element));
     }
-    weighted.sort_by(|(a, x), (b, y)| {
+    let order = |(a, x): &(Weight, Vec<u8>), (b, y): &(Weight, Vec<u8>)| {
         let ordering = match (a, b) {
             // Break ties by element, so that the order does not depend on the encoding.
             (Weight::Number(a), Weight::Number(b)) => a.total_cmp(b).then_with(|| x.cmp(y)),
@@ -321,7 +322,13 @@ fn sort_elements(
             _ => Ordering::Equal,
         };
         if options.descending { ordering.reverse() } else { ordering }
-    });
+    };
+    // Only equal elements tie, so no sort needs to be stable.
+    let sorted_len = options.range(weighted.len()).end;
+    if sorted_len < weighted.len() {
+        weighted.select_nth_unstable_by(sorted_len, order);
+    }
+    weighted[..sorted_len].sort_unstable_by(order);
     elements.extend(weighted.into_iter().map(|(_, element)| element));
     Ok(())
 }

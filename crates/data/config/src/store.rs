@@ -152,14 +152,17 @@ impl Config {
     /// Returns each name or alias that matches a pattern, once, with its value, as `CONFIG GET`
     /// does. Hidden settings need an exact name. Convert values with [`bytes_of`] before replying.
     pub fn get<P: AsRef<[u8]>>(&self, patterns: &[P]) -> Vec<(&'static str, String)> {
+        let is_glob = |pattern: &[u8]| pattern.iter().any(|byte| b"*?[\\".contains(byte));
+        let patterns: Vec<_> =
+            patterns.iter().map(|it| (it.as_ref(), is_glob(it.as_ref()))).collect();
         SETTINGS
             .iter()
             .flat_map(|row| {
                 std::iter::once(&row.name).chain(row.aliases).map(move |name| (*name, row))
             })
             .filter(|(name, row)| {
-                patterns.iter().map(AsRef::as_ref).any(|pattern| {
-                    if row.hidden {
+                patterns.iter().any(|&(pattern, is_glob)| {
+                    if row.hidden || !is_glob {
                         pattern.eq_ignore_ascii_case(name.as_bytes())
                     } else {
                         glob_match_nocase(pattern, name.as_bytes())

@@ -318,7 +318,9 @@ pub(super) fn merge_into(registers: &mut Registers, bytes: &[u8]) -> Result<(), 
     }
     for run in runs(bytes) {
         let (range, run) = run?;
-        registers[range].iter_mut().for_each(|value| *value = (*value).max(run.value));
+        if run.value > 0 {
+            registers[range].iter_mut().for_each(|value| *value = (*value).max(run.value));
+        }
     }
     Ok(())
 }

@@ -295,9 +295,9 @@ async fn save(call: &mut NodeCall<'_>) -> CommandResult {
 }
 
 fn list(call: &mut NodeCall<'_>) -> CommandResult {
-    let users = call.node.acl.users();
-    call.reply.array(users.iter().len());
-    users.iter().for_each(|(name, user)| call.reply.bulk(&user.to_acl_line(name)));
+    let accounts = call.node.acl.accounts();
+    call.reply.array(accounts.len());
+    accounts.iter().for_each(|it| call.reply.bulk(&it.user.load().to_acl_line(&it.name)));
     Ok(())
 }
 
