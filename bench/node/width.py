@@ -28,6 +28,8 @@ from support.resp import Connection, Error, encode
 MEAN_MAX, ROW_MAX = 0.5, 1.2
 # A round has this many commands, or fewer if their keys have more elements than this in all.
 COMMANDS_MAX, ELEMENTS_MAX = 1000, 100_000
+# A read needs no copies, so it is repeated for up to this long.
+READ_ROUND_US = 10_000
 PIPELINE_DEPTH = 100
 END = b"the end of a pipeline"
 
@@ -94,7 +96,7 @@ class Measurement:
         kinds = {key: bytes(kind) for key, kind in zip(row.keys, types, strict=True) if isinstance(kind, bytes)}
         fillers = {key: FILLERS[kind] for key, kind in kinds.items() if kind in FILLERS}
         server.run([command for key, fill in fillers.items() for command in fill(key, shape)])
-        self.has_grown = bool(fillers)
+        self.types, self.has_grown = types, bool(fillers)
         count = min(COMMANDS_MAX, ELEMENTS_MAX // shape.elements) if fillers else COMMANDS_MAX
         dumps = dict(zip(row.keys, server.run([("DUMP", key) for key in row.keys]), strict=True))
         self.payloads = {key: dump for key, dump in dumps.items() if isinstance(dump, bytes)}
@@ -149,8 +151,15 @@ def compare(servers: list[Server], row: Row, shape: Shape, rounds: int) -> tuple
         except (RefusedError, KeyError):
             if not measurements:
                 return [], True
+    ours = measurements[0]
+    # The set-up fails on a peer that lacks the type.
+    measurements = [measurement for measurement in measurements if measurement.types == ours.types]
+    if not ours.resets:
+        count = max(len(ours.commands), min(COMMANDS_MAX, int(READ_ROUND_US / ours.round())))
+        for measurement in measurements:
+            measurement.commands = measurement.commands[:1] * count
     times = [[measurement.round() for measurement in measurements] for _ in range(rounds)]
-    return [statistics.median(own) for own in zip(*times, strict=True)], measurements[0].has_grown
+    return [statistics.median(own) for own in zip(*times, strict=True)], ours.has_grown
 
 
 @contextlib.contextmanager
