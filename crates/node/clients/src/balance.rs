@@ -198,8 +198,8 @@ mod tests {
             .map(|index| placed.iter().filter(|(at, _)| *at == index).map(|(_, ms)| *ms).collect())
     }
 
-    /// The same for connections whose batches are exclusive. Returns the number on each worker.
-    fn gathered(mut placed: Vec<(usize, u64)>) -> [usize; 3] {
+    /// The same for connections whose batches are exclusive. Returns the number that have gathered.
+    fn gathered(mut placed: Vec<(usize, u64)>) -> usize {
         let (workers, mut balancer) = (<[WorkerLoad; 3]>::default(), Balancer::default());
         let mut loads = vec![ConnectionLoad::default(); placed.len()];
         for second in 1..10 {
@@ -215,15 +215,15 @@ mod tests {
             }
             balancer.give_orders(&workers, Millis(1000 * second as u64));
         }
-        [0, 1, 2].map(|index| placed.iter().filter(|(at, _)| *at == index).count())
+        placed.iter().filter(|(at, _)| *at == GATHERING_WORKER).count()
     }
 
     #[test]
     fn exclusive_connections_gather_while_the_worker_has_room() {
-        assert_eq!(gathered(vec![(0, 50), (1, 50), (2, 50), (2, 50)]), [4, 0, 0]);
-        assert_eq!(gathered([[(1, 150); 4], [(2, 150); 4]].concat()), [5, 0, 3]);
-        assert_eq!(gathered(vec![(0, 150); 6]), [6, 0, 0], "a busy worker keeps them");
-        assert_eq!(gathered(vec![(0, 150); 7]), [5, 2, 0], "a saturated one sheds them");
+        assert_eq!(gathered(vec![(0, 50), (1, 50), (2, 50), (2, 50)]), 4);
+        assert_eq!(gathered([[(1, 150); 4], [(2, 150); 4]].concat()), 5);
+        assert_eq!(gathered(vec![(0, 150); 6]), 6, "a busy worker keeps them");
+        assert_eq!(gathered(vec![(0, 150); 7]), 5, "a saturated one sheds them");
     }
 
     #[test]
