@@ -33,6 +33,7 @@ mod view;
 mod zset;
 
 use foldhash::fast::FixedState;
+use hashbrown::HashSet;
 
 pub use array::{Array, ArrayElement, ArrayLayout, Decimal};
 pub use expiring::Expiring;
@@ -80,9 +81,8 @@ impl DefragStep {
 }
 
 /// Whether the `count` items contain a duplicate. A number may also be stored as its text.
-#[expect(clippy::disallowed_types, reason = "the set is never iterated")]
 fn has_duplicates<'a>(mut items: impl Iterator<Item = Item<'a>>, count: usize) -> bool {
     let hasher = FixedState::with_seed(crate::hash::collection_seed());
-    let mut seen = std::collections::HashSet::with_capacity_and_hasher(count, hasher);
+    let mut seen = HashSet::with_capacity_and_hasher(count, hasher);
     !items.all(|item| seen.insert(item.as_int().map_or(item, Item::Int)))
 }
