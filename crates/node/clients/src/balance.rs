@@ -25,6 +25,9 @@ const GATHERED_LOAD_MAX: u64 = 850_000;
 const SATURATED_LOAD_MIN: u64 = 950_000;
 /// A connection gathers once it has had this many more exclusive batches than others.
 const EXCLUSIVE_LEAD: u8 = 32;
+/// After an attempt to move, a connection waits for this many of its active seconds. So it neither
+/// bounces between workers, nor pays for a refused attempt with each batch.
+const REST_SECONDS: u8 = 5;
 /// The system calls of a batch, which are not measured.
 const BATCH_OVERHEAD_MICROS: u64 = 10;
 
@@ -52,6 +55,8 @@ pub struct ConnectionLoad {
     last: u32,
     /// Its recent exclusive batches, minus its others.
     exclusive_lead: u8,
+    /// What is left of [`REST_SECONDS`].
+    rest_seconds: u8,
 }
 
 impl ConnectionLoad {
@@ -79,7 +84,8 @@ impl WorkerLoad {
         if connection.second != second {
             let is_next = connection.second.wrapping_add(1) == second;
             let last = if is_next { connection.current } else { 0 };
-            *connection = ConnectionLoad { second, current: 0, last, ..*connection };
+            let rest_seconds = connection.rest_seconds.saturating_sub(1);
+            *connection = ConnectionLoad { second, current: 0, last, rest_seconds, ..*connection };
         }
         connection.current =
             connection.current.saturating_add(u32::try_from(micros).unwrap_or(u32::MAX));
@@ -115,12 +121,23 @@ impl WorkerLoad {
 /// Whether [`claim_target`] is worth a try.
 #[inline]
 pub fn may_move(workers: &[WorkerLoad], from: usize, connection: &ConnectionLoad) -> bool {
-    workers[from].excess.load(Ordering::Relaxed) > 0
-        || from != GATHERING_WORKER && connection.should_gather()
+    let has_reason = workers[from].excess.load(Ordering::Relaxed) > 0
+        || from != GATHERING_WORKER && connection.should_gather();
+    has_reason && connection.rest_seconds == 0
 }
 
 /// The worker to which a connection of worker `from` should move, if any. Counts it as moved.
 pub fn claim_target(
+    workers: &[WorkerLoad],
+    from: usize,
+    connection: &mut ConnectionLoad,
+) -> Option<usize> {
+    let target = claim_any_target(workers, from, connection)?;
+    connection.rest_seconds = REST_SECONDS;
+    Some(target)
+}
+
+fn claim_any_target(
     workers: &[WorkerLoad],
     from: usize,
     connection: &ConnectionLoad,
@@ -202,13 +219,15 @@ mod tests {
     fn gathered(mut placed: Vec<(usize, u64)>) -> usize {
         let (workers, mut balancer) = (<[WorkerLoad; 3]>::default(), Balancer::default());
         let mut loads = vec![ConnectionLoad::default(); placed.len()];
-        for second in 1..10 {
+        for second in 1..20 {
             for ((worker, ms), load) in placed.iter_mut().zip(&mut loads) {
                 for _ in 0..*ms {
                     workers[*worker].record(load, second, 1000 - BATCH_OVERHEAD_MICROS);
                     load.record_locking(true);
-                    if let Some(target) = claim_target(&workers, *worker, load) {
-                        assert!(second < 5, "the connections must come to rest");
+                    if may_move(&workers, *worker, load)
+                        && let Some(target) = claim_target(&workers, *worker, load)
+                    {
+                        assert!(second < 10, "the connections must come to rest");
                         *worker = target;
                     }
                 }
@@ -224,6 +243,23 @@ mod tests {
         assert_eq!(gathered([[(1, 150); 4], [(2, 150); 4]].concat()), 5);
         assert_eq!(gathered(vec![(0, 150); 6]), 6, "a busy worker keeps them");
         assert_eq!(gathered(vec![(0, 150); 7]), 5, "a saturated one sheds them");
+    }
+
+    #[test]
+    fn a_refused_connection_rests_between_attempts() {
+        let (workers, mut balancer) = (<[WorkerLoad; 2]>::default(), Balancer::default());
+        let (mut load, mut attempts) = (ConnectionLoad::default(), 0);
+        for second in 1..=20 {
+            for _ in 0..200 {
+                workers[1].record(&mut load, second, 10);
+                load.record_locking(true);
+                if may_move(&workers, 1, &load) {
+                    attempts += claim_target(&workers, 1, &mut load).into_iter().count();
+                }
+            }
+            balancer.give_orders(&workers, Millis(1000 * second as u64));
+        }
+        assert_eq!(attempts, 4);
     }
 
     #[test]

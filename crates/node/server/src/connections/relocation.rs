@@ -32,10 +32,10 @@ pub(super) type Destination = oneshot::Sender<MovedConnection>;
 
 /// The worker to which the connection should move, if it can.
 #[inline]
-pub(super) fn claim_target(worker: &Worker, conn: &Conn) -> Option<usize> {
+pub(super) fn claim_target(worker: &Worker, conn: &mut Conn) -> Option<usize> {
     let (loads, from) = (&worker.node.workers.loads, usize::from(worker.index));
     let may_move = balance::may_move(loads, from, &conn.load) && conn.is_movable();
-    may_move.then(|| balance::claim_target(loads, from, &conn.load)).flatten()
+    may_move.then(|| balance::claim_target(loads, from, &mut conn.load)).flatten()
 }
 
 /// Assigns a connection to another worker, if that responds. It must then [`depart`].
