@@ -148,12 +148,16 @@ pub fn check(
 
 /// The memory use up to which a new data set may be loaded beside the old one.
 pub fn swap_ceiling(live: &LiveSettings) -> u64 {
-    /// An empty node has room for a data set that fills `maxmemory`.
-    const SLACK_BYTES_MIN: u64 = 16 << 20;
     match live.maxmemory {
         0 => live.machine.available_memory() / 2,
-        maxmemory => maxmemory + (maxmemory / 16).max(SLACK_BYTES_MIN),
+        maxmemory => maxmemory + swap_slack(maxmemory),
     }
+}
+
+/// Gives an empty node room for a data set that fills `maxmemory`. It must stay within what the
+/// manual plans for a full sync, because a replica that has data uses all of it.
+fn swap_slack(maxmemory: u64) -> u64 {
+    (maxmemory / 16).max(8 << 20)
 }
 
 fn read<R: Read>(
@@ -465,4 +469,16 @@ fn parse_repl_position(aux: &BTreeMap<String, String>) -> Option<ReplicationAux>
     let offset = ReplOffset(aux.get("repl-offset")?.parse().ok()?);
     let db = aux.get(STREAM_DB_AUX).and_then(|db| db.parse().ok());
     Some(ReplicationAux { id, offset, db })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn two_data_sets_stay_within_the_plan_for_a_full_sync() {
+        for maxmemory in [1, 56, 128, 256, 100 << 10].map(|mib: u64| mib << 20) {
+            assert!(swap_slack(maxmemory) <= maxmemory * 7 / 100 + (8 << 20), "{maxmemory}");
+        }
+    }
 }
