@@ -181,3 +181,11 @@ def test_writers_go_on_while_a_snapshot_sends_a_large_value(start_node):
         eventually(lambda: is_linked(replica), "the full sync to end")
         master.wait_replicated(1)
     assert replica.call("DEBUG", "DIGEST") == master.call("DEBUG", "DIGEST")
+
+
+def test_a_slow_snapshot_that_compresses_well_keeps_its_replica_waiting(start_node):
+    # All of it fits in one chunk, and takes twice the replica's timeout.
+    master = start_node(*OPTIONS, "--rdb-key-save-delay", 10_000, "--repl-ping-replica-period", 1)
+    master.call("DEBUG", "POPULATE", 400, "key", 1000)
+    replica = start_node(*OPTIONS, "--repl-timeout", 2, "--replicaof", HOST, master.port)
+    assert_synced_once(master, replica)

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use slotward_config::Settings;
@@ -44,6 +44,9 @@ pub use slotward_runtime::pressure::Pressure;
 
 /// Target size of an output chunk.
 const CHUNK_BYTES: usize = 256 << 10;
+/// After this long, a partial chunk is output. Data that compress well, or come from a slow disk, can
+/// take longer to fill one than a replica waits.
+const SILENCE_MAX: Duration = Duration::from_millis(500);
 /// Entries scanned between barrier checks. Takes a fraction of a millisecond.
 const SCAN_BATCH: usize = 128;
 /// Entries per step when `rdb-key-save-delay` is set.
@@ -159,7 +162,9 @@ impl PreparedSnapshot {
         self.node.measure_overhead();
         self.node.persistence.pressure.record_progress();
         let id = keyspace.begin_snapshot(sink.clone());
-        Snapshot { node: self.node, participant: self.participant, sink, id, progress, late_fields }
+        let PreparedSnapshot { node, participant, .. } = self;
+        let emitted_at = Mutex::new(Instant::now());
+        Snapshot { node, participant, sink, id, progress, late_fields, emitted_at }
     }
 }
 
@@ -270,11 +275,11 @@ impl Sink {
         Some(section)
     }
 
-    /// Returns the encoded bytes once they fill a chunk.
-    fn next_chunk(&self) -> Option<Vec<u8>> {
+    /// Returns the encoded bytes once there are `bytes_min` of them.
+    fn next_chunk(&self, bytes_min: usize) -> Option<Vec<u8>> {
         let mut writer = self.writer.lock();
         writer.append(&mut self.scanned.lock());
-        while writer.pending_bytes() < CHUNK_BYTES {
+        while writer.pending_bytes() < bytes_min {
             writer.append(&mut self.next_full_buffer()?);
         }
         Some(writer.take())
@@ -295,6 +300,7 @@ pub struct Snapshot {
     id: SnapshotId,
     /// What the parts have left for this thread to write.
     late_fields: Vec<LateFields>,
+    emitted_at: Mutex<Instant>,
     progress: Arc<Progress>,
 }
 
@@ -410,19 +416,14 @@ impl Snapshot {
         yielder: &mut Yielder,
         emit: &mut dyn FnMut(Vec<u8>) -> io::Result<()>,
     ) -> io::Result<()> {
-        let mut writer = self.sink.writer.lock();
-        writer.entry(db, entry);
+        self.sink.writer.lock().entry(db, entry);
+        self.progress.keys.store(self.sink.writer.lock().entries(), Ordering::Relaxed);
         self.progress.size.on_read(SnapshotSize::of_entry(entry));
         let delay_us = self.node.live.load().settings.rdb_key_save_delay;
         if delay_us > 0 {
             self.sleep_save_delay(Duration::from_micros(delay_us as u64));
         }
-        if writer.pending_bytes() >= CHUNK_BYTES || delay_us > 0 {
-            self.progress.keys.store(writer.entries(), Ordering::Relaxed);
-            emit(writer.take())?;
-            yielder.maybe_yield();
-        }
-        Ok(())
+        self.emit_chunks(yielder, emit)
     }
 
     fn emit_chunks(
@@ -430,8 +431,11 @@ impl Snapshot {
         yielder: &mut Yielder,
         emit: &mut dyn FnMut(Vec<u8>) -> io::Result<()>,
     ) -> io::Result<()> {
-        while let Some(chunk) = self.sink.next_chunk() {
+        let bytes_min =
+            || if self.emitted_at.lock().elapsed() < SILENCE_MAX { CHUNK_BYTES } else { 1 };
+        while let Some(chunk) = self.sink.next_chunk(bytes_min()) {
             emit(chunk)?;
+            *self.emitted_at.lock() = Instant::now();
             yielder.maybe_yield();
         }
         Ok(())
