@@ -4,6 +4,7 @@
 //! (a *copy*): its upper three bits (plus the next byte, if all are set) give the length minus two;
 //! its lower five bits and the next byte give the distance minus one.
 
+use std::hint::select_unpredictable;
 use std::ops::Range;
 
 use crate::error::RdbError;
@@ -27,6 +28,10 @@ pub(crate) struct Compressor {
 /// Maximum output buffer capacity retained for reuse.
 const BUFFER_RETAIN_MAX: usize = 1 << 20;
 
+/// After each this many literals in a row, the search skips one more byte, up to the maximum. That
+/// makes random data cheap, and still finds the text that follows them.
+const LITERALS_PER_SKIP: usize = 64;
+const SKIP_MAX: usize = 15;
 /// Bytes that are compared or copied at once.
 const WORD: usize = 8;
 
@@ -75,12 +80,13 @@ impl Compressor {
             let hash =
                 (current as u32 & 0xff_ffff).wrapping_mul(0x9e37_79b1) >> (32 - HASH_BITS_MAX);
             let candidate = std::mem::replace(&mut table[hash as usize & mask], at as u32) as usize;
-            let distance = at.wrapping_sub(candidate);
-            let earlier =
-                word_at(input, candidate).filter(|_| (1..=DISTANCE_MAX).contains(&distance));
-            let diff = earlier.map_or(u64::MAX, |earlier| earlier ^ current);
-            if diff & 0xff_ffff != 0 {
-                at += 1;
+            // Half of the entries that other strings have left lie ahead. Any earlier position can
+            // stand in for those, since the match is verified.
+            let candidate = select_unpredictable(candidate < at, candidate, 0);
+            let distance = at - candidate;
+            let diff = word_at(input, candidate).map_or(u64::MAX, |earlier| earlier ^ current);
+            if diff & 0xff_ffff != 0 || !(1..=DISTANCE_MAX).contains(&distance) {
+                at += 1 + ((at - literals_from) / LITERALS_PER_SKIP).min(SKIP_MAX);
                 continue;
             }
             to = put_literals(out, to, input, literals_from..at);
@@ -98,6 +104,9 @@ impl Compressor {
             if to > max {
                 return None;
             }
+        }
+        if to + input.len() - literals_from > max {
+            return None;
         }
         to = put_literals(out, to, input, literals_from..input.len());
         (to <= max).then_some(to)
@@ -323,6 +332,18 @@ mod tests {
         assert!(round_trip(b"hello hello hello hello hello") < 15);
         assert_eq!(round_trip(b""), 0);
         assert_eq!(round_trip(b"ab"), 3);
+    }
+
+    #[test]
+    fn text_after_random_bytes_compresses() {
+        let mut state = 1u64;
+        let random = std::iter::repeat_with(|| {
+            state = state.wrapping_mul(0x5851_f42d_4c95_7f2d).wrapping_add(1);
+            (state >> 56) as u8
+        });
+        let text = (0..2000).flat_map(|id| format!("{{\"user\":{id},\"ok\":true}}").into_bytes());
+        let input: Vec<u8> = random.take(100_000).chain(text).collect();
+        assert!(round_trip(&input) < 104_000 + (input.len() - 100_000) / 3);
     }
 
     #[test]
