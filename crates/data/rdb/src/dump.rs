@@ -99,7 +99,7 @@ pub fn restore(
     read_limits: ReadLimits,
 ) -> Result<Value, RdbError> {
     let (body, version) = verify_footer(payload)?;
-    let mut input = Input::without_crc(body, read_limits);
+    let mut input = Input::from_payload(body, read_limits);
     let byte = input.byte()?;
     let unknown = || RdbError::unknown_kind(b"", version, byte);
     let value = match byte {

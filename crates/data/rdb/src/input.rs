@@ -55,6 +55,8 @@ pub(crate) struct Input<R: ?Sized> {
     base_offset: u64,
     /// Whether the source has reached EOF.
     is_eof: bool,
+    /// The size of the buffer for a refill.
+    refill_bytes: usize,
     limits: ReadLimits,
     /// Last, so that a reference to any input converts to [`AnyInput`].
     source: R,
@@ -83,8 +85,18 @@ impl Input<std::io::Empty> {
             crc: 0,
             base_offset,
             is_eof: true,
+            // A refill only finds the end.
+            refill_bytes: 0,
             limits,
         }
+    }
+}
+
+impl<'p> Input<&'p [u8]> {
+    /// Reads a payload whose checksum was verified. Most are far smaller than a stream's buffer.
+    pub(crate) fn from_payload(body: &'p [u8], limits: ReadLimits) -> Self {
+        let refill_bytes = body.len().min(BUFFER_BYTES);
+        Input { computes_crc: false, refill_bytes, ..Input::new(body, limits) }
     }
 }
 
@@ -107,13 +119,9 @@ impl<R: Read> Input<R> {
             crc,
             base_offset,
             is_eof,
+            refill_bytes: BUFFER_BYTES,
             limits,
         }
-    }
-
-    /// Creates an input that skips checksumming.
-    pub(crate) fn without_crc(source: R, limits: ReadLimits) -> Self {
-        Input { computes_crc: false, ..Input::new(source, limits) }
     }
 
     /// Returns the source and the buffered, unconsumed bytes.
@@ -196,7 +204,7 @@ impl<R: Read + ?Sized> Input<R> {
         self.at = 0;
         self.end = 0;
         self.crc_offset = 0;
-        self.buffer.resize(BUFFER_BYTES, 0);
+        self.buffer.resize(self.refill_bytes, 0);
         self.end = read(&mut self.source, &mut self.buffer)?;
         if self.end > 0 { Ok(()) } else { Err(RdbError::Truncated) }
     }

@@ -34,6 +34,7 @@ mod zset;
 
 use foldhash::fast::FixedState;
 use hashbrown::HashSet;
+use smallvec::SmallVec;
 
 pub use array::{Array, ArrayElement, ArrayLayout, Decimal};
 pub use expiring::Expiring;
@@ -81,8 +82,15 @@ impl DefragStep {
 }
 
 /// Whether the `count` items contain a duplicate. A number may also be stored as its text.
-fn has_duplicates<'a>(mut items: impl Iterator<Item = Item<'a>>, count: usize) -> bool {
+fn has_duplicates<'a>(items: impl Iterator<Item = Item<'a>>, count: usize) -> bool {
+    /// Comparing so few is faster than allocating a table.
+    const COMPARED_MAX: usize = 12;
+    let mut items = items.map(|item| item.as_int().map_or(item, Item::Int));
+    if count <= COMPARED_MAX {
+        let items: SmallVec<Item<'_>, COMPARED_MAX> = items.collect();
+        return (1..items.len()).any(|at| items[..at].contains(&items[at]));
+    }
     let hasher = FixedState::with_seed(crate::hash::collection_seed());
     let mut seen = HashSet::with_capacity_and_hasher(count, hasher);
-    !items.all(|item| seen.insert(item.as_int().map_or(item, Item::Int)))
+    !items.all(|item| seen.insert(item))
 }

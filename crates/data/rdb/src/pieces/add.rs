@@ -33,7 +33,7 @@ pub fn add_piece(
     payload: &[u8],
     limits: ReadLimits,
 ) -> Result<bool, RdbError> {
-    let mut piece = Piece { input: Input::without_crc(verify_footer(payload)?.0, limits), limits };
+    let mut piece = Piece { input: Input::from_payload(verify_footer(payload)?.0, limits), limits };
     let tag = piece.input.byte()?;
     if tag == tag::BLANK_SKETCH {
         let bytes_max = usize::try_from(limits.decompressed_bytes_max).unwrap_or(usize::MAX);
