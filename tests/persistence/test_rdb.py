@@ -71,6 +71,23 @@ def test_a_snapshot_is_one_instant_of_the_data(start):
     writer.finish()
 
 
+def test_a_snapshot_that_several_threads_scan_is_one_instant(start):
+    """Helpers join from 64 MiB on, while the node is mostly idle."""
+    master = start("--save", "")
+    client = master.client()
+    for db, prefix, count, size in (0, "small", 150_000, 400), (3, "large", 200, 100_000), (3, "other", 20_000, 10):
+        master.client(db=db).execute_command("DEBUG", "POPULATE", count, prefix, size)
+    before = digest(master)
+    client.bgsave()
+    for number in range(0, 150_000, 997):
+        client.set(f"small:{number}", "changed")
+    client.swapdb(0, 3)
+    client.flushdb(asynchronous=True)
+    eventually(lambda: client.info("persistence")["rdb_bgsave_in_progress"] == 0, "the save")
+    copy = start("--save", "", "--dbfilename", dump_of(master).name, "--dir", master.folder)
+    assert digest(copy) == before
+
+
 @pytest.mark.parametrize("peer", ["redis-7.0", "redis-8.2", "valkey-9.1"])
 def test_others_load_our_file_and_we_load_theirs(start, tmp_path, peer):
     binary = harness.peers().get(peer)

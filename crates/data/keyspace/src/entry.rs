@@ -39,7 +39,7 @@ use slotward_json::Document;
 use slotward_sketch::Sketch;
 use slotward_tier::Record;
 use slotward_timeseries::Series;
-use slotward_types::UnixMillis;
+use slotward_types::{UnixMillis, prefetch};
 
 use crate::collections::Expiring;
 use crate::collections::{Array, Hash, List, Set, SortedSet, Stream, VectorSet};
@@ -318,6 +318,26 @@ impl<'a> EntryView<'a> {
         // SAFETY: the header gives the key's offset and length; the key lives for 'a and is
         // immutable.
         unsafe { std::slice::from_raw_parts(self.at(self.key_offset()), self.key_len()) }
+    }
+
+    /// Prefetches the start of the value. Useful once the entry's header is cached.
+    #[inline]
+    pub(crate) fn prefetch_value(self) {
+        const LINE_BYTES: usize = 64;
+        let (start, len) = match self.kind_code() {
+            INLINE => (self.key().as_ptr_range().end, self.inline_len()),
+            LIST | HASH | SET | ZSET | STREAM => {
+                // SAFETY: the payload of these kinds is one aligned pointer. A tag in its low bits
+                // does not change the cache line.
+                (unsafe { *self.at::<*const u8>(payload_offset(self.shape())) }, 2 * LINE_BYTES)
+            }
+            _ => return,
+        };
+        // A fixed count avoids a branch on the length.
+        for line in 1..=3 {
+            prefetch(start.wrapping_add((line * LINE_BYTES).min(len)));
+        }
+        prefetch(start);
     }
 
     /// The expiry time, if any.

@@ -46,7 +46,7 @@ pub use keyspace::{DbIndex, DbSet, Keyspace};
 pub use listen::{BulkChange, DbEvent, DbEvents, Listener, Observer};
 pub use lock::{AnyOrderGuard, LockWait, Locked, SlotGuard};
 pub use sampler::{KeyHandle, Sample, Sampler};
-pub use snapshot::{LargeEntry, SnapshotId, SnapshotSink, WalkCursor, WalkStep};
+pub use snapshot::{LargeEntry, SnapshotId, SnapshotSink, WalkCursor, WalkOutput, WalkStep};
 pub use tiering::{FreeMemory, OffloadedEntries, OffloadedEntry, SizeRange, Tiering, loaded_bytes};
 pub use value::{
     Encoding, EncodingLimits, EntryRef, KeyRef, Kind, ObjectInfo, Str, StrBuf, Value, ValueRef,

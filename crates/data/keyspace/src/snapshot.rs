@@ -39,8 +39,8 @@ const LARGE_BYTES_MIN: usize = 64 << 10;
 /// Maximum number of consecutive yields. After that, the walk queues for the lock and does not
 /// yield, so that it makes progress on a permanently busy slot.
 const YIELDS_MAX: u8 = 4;
-/// Prefetch distance, in buckets.
-const PREFETCH_DISTANCE: Bucket = 2;
+/// Prefetch distance of entries, in buckets. Their values follow one bucket ahead.
+const PREFETCH_DISTANCE: Bucket = 3;
 
 /// A running snapshot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -48,18 +48,12 @@ pub struct SnapshotId(u64);
 
 /// Receives a snapshot's entries.
 pub trait SnapshotSink: Send + Sync {
-    /// Called under a slot lock, by the snapshot's walk, with entries that have not been delivered yet.
-    /// `db` is the database as it was numbered when the snapshot began. Must be quick, and must not use
-    /// the keyspace.
+    /// Called under a slot lock, with entries that have not been delivered yet: by a walk, or by a
+    /// writer about to change them. `db` is the database as it was numbered when the snapshot began.
+    /// Must be quick, and must not use the keyspace.
     fn group(&self, db: DbIndex, entries: &mut dyn Iterator<Item = EntryRef<'_>>);
 
-    /// Like `group`, but called ahead of the walk, by a writer about to change the entries or by
-    /// another snapshot's walk.
-    fn group_ahead(&self, db: DbIndex, entries: &mut dyn Iterator<Item = EntryRef<'_>>) {
-        self.group(db, entries);
-    }
-
-    /// Like `group` and `group_ahead`, for an entry that would take too long to encode under the
+    /// Like `group`, for an entry that would take too long to encode under the
     /// lock. Writers may wait until it is dropped.
     fn large(&self, entry: LargeEntry);
 
@@ -68,6 +62,16 @@ pub trait SnapshotSink: Send + Sync {
     fn includes(&self, _key: &[u8]) -> bool {
         true
     }
+}
+
+/// Takes the place of [`SnapshotSink::group`] for the entries that one walk reaches.
+pub type WalkOutput<'o> = &'o dyn Fn(DbIndex, &mut dyn Iterator<Item = EntryRef<'_>>);
+
+/// The walk that delivers a bucket.
+#[derive(Clone, Copy)]
+struct Walker<'o> {
+    id: SnapshotId,
+    output: Option<WalkOutput<'o>>,
 }
 
 /// A key with a frozen value.
@@ -286,10 +290,10 @@ impl Snapshots {
 
 impl State {
     /// Delivers a bucket to the snapshots that lack it and returns its cost for the walk's budget.
-    /// `walker` is the snapshot being walked, if any. May replace the bucket's large entries.
+    /// `walker` is `None` for a writer. May replace the bucket's large entries.
     fn deliver(
         &self,
-        walker: Option<SnapshotId>,
+        walker: Option<Walker<'_>>,
         content: u32,
         table: &mut Table<Entry>,
         bucket: Bucket,
@@ -314,10 +318,10 @@ impl State {
                 }
                 Some(entry.entry_ref())
             });
-            if walker == Some(snapshot.id) {
-                snapshot.sink.group(*db, &mut entries);
-            } else {
-                snapshot.sink.group_ahead(*db, &mut entries);
+            match walker.filter(|walker| walker.id == snapshot.id).and_then(|walker| walker.output)
+            {
+                Some(output) => output(*db, &mut entries),
+                None => snapshot.sink.group(*db, &mut entries),
             }
             // The sink may have skipped the rest.
             entries.for_each(drop);
@@ -425,18 +429,34 @@ impl Keyspace {
         cursor: &mut WalkCursor,
         budget_entries: usize,
     ) -> WalkStep {
+        self.walk(Walker { id, output: None }, cursor, budget_entries)
+    }
+
+    /// Like [`Keyspace::walk_snapshot`], but passes the entries to `output`. Threads may walk
+    /// one snapshot at the same time: its stamps give each entry to only one of them.
+    pub fn walk_snapshot_into(
+        &self,
+        id: SnapshotId,
+        cursor: &mut WalkCursor,
+        budget_entries: usize,
+        output: WalkOutput<'_>,
+    ) -> WalkStep {
+        self.walk(Walker { id, output: Some(output) }, cursor, budget_entries)
+    }
+
+    fn walk(&self, walker: Walker<'_>, cursor: &mut WalkCursor, budget_entries: usize) -> WalkStep {
         let mut budget = budget_entries.max(1);
         while budget > 0 {
             let state = self.snapshots.state.read();
-            let Some(snapshot) = state.snapshot(id) else { return WalkStep::Done };
+            let Some(snapshot) = state.snapshot(walker.id) else { return WalkStep::Done };
             let Some(&(content, first_db)) = snapshot.contents.get(cursor.content_index) else {
                 return WalkStep::Done;
             };
             let cost = if let Some(db) = self.slots.db_of(content, first_db) {
                 drop(state);
-                self.walk_live(id, (content, db), cursor, budget)
+                self.walk_live(walker, (content, db), cursor, budget)
             } else if let Some(flushed) = state.flushed.iter().find(|h| h.content == content) {
-                walk_flushed(&state, id, flushed, cursor, budget)
+                walk_flushed(&state, walker, flushed, cursor, budget)
             } else {
                 // The database was flushed while empty, so no tables were retained.
                 cursor.next_content();
@@ -457,7 +477,7 @@ impl Keyspace {
     #[allow(unsafe_code)]
     fn walk_live(
         &self,
-        id: SnapshotId,
+        walker: Walker<'_>,
         (content, db): (u32, DbIndex),
         cursor: &mut WalkCursor,
         budget: usize,
@@ -474,7 +494,11 @@ impl Keyspace {
         if !cursor.enter(slot) {
             return Some(0);
         }
-        self.snapshots.contended_slot.store(NO_SLOT, Ordering::Relaxed);
+        let contended_slot = &self.snapshots.contended_slot;
+        // A request for another slot is meant for another walk.
+        if contended_slot.load(Ordering::Relaxed) == slot.get() {
+            contended_slot.store(NO_SLOT, Ordering::Relaxed);
+        }
         // Avoid blocking if possible: a slot granted to a sleeping thread is unusable until that
         // thread wakes.
         let must_progress = cursor.yields >= YIELDS_MAX;
@@ -489,13 +513,12 @@ impl Keyspace {
         let Some(table) = self.slots.table(db, slot) else { return Some(0) };
         // SAFETY: the slot is held by the guard above.
         let table = unsafe { &mut *table };
-        let contended_slot = &self.snapshots.contended_slot;
         let should_yield = || {
             !must_progress
                 && (contended_slot.load(Ordering::Relaxed) == slot.get()
                     || self.lock_byte(slot).has_queue())
         };
-        walk_table(&state, (id, content), (slot, table), cursor, budget, should_yield)
+        walk_table(&state, (walker, content), (slot, table), cursor, budget, should_yield)
     }
 
     /// Ends a snapshot, complete or not. The sink receives no further entries. Can be slow, because
@@ -528,7 +551,7 @@ impl Keyspace {
 
 fn walk_flushed(
     state: &State,
-    id: SnapshotId,
+    walker: Walker<'_>,
     flushed: &FlushedTables,
     cursor: &mut WalkCursor,
     budget: usize,
@@ -542,13 +565,13 @@ fn walk_flushed(
     if !cursor.enter(*slot) {
         return Some(0);
     }
-    walk_table(state, (id, flushed.content), (*slot, table), cursor, budget, || false)
+    walk_table(state, (walker, flushed.content), (*slot, table), cursor, budget, || false)
 }
 
 /// Delivers a batch of buckets starting at the cursor. Stops early on contention.
 fn walk_table(
     state: &State,
-    (id, content): (SnapshotId, u32),
+    (walker, content): (Walker<'_>, u32),
     (slot, table): (Slot, &mut Table<Entry>),
     cursor: &mut WalkCursor,
     budget: usize,
@@ -565,7 +588,10 @@ fn walk_table(
             break;
         }
         table.prefetch_entries(cursor.bucket + PREFETCH_DISTANCE);
-        cost += state.deliver(Some(id), content, table, cursor.bucket);
+        if cursor.bucket + 1 < table.buckets() {
+            table.entries(cursor.bucket + 1).for_each(EntryView::prefetch_value);
+        }
+        cost += state.deliver(Some(walker), content, table, cursor.bucket);
         cursor.bucket += 1;
         if should_yield() {
             return None;

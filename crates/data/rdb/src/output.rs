@@ -186,9 +186,10 @@ impl Output<'_> {
         for_each_chunk(pieces, is_compressed, &mut |_, encoded| self.raw(encoded));
     }
 
-    /// Drains `other` into this output, applying deferred compression.
-    pub(crate) fn append(&mut self, other: &mut Output<'_>) {
-        let mut copied = 0;
+    /// Drains `other` into this output, applying deferred compression. Leaves out its first
+    /// `skipped_bytes`, which hold no string.
+    pub(crate) fn append(&mut self, other: &mut Output<'_>, skipped_bytes: usize) {
+        let mut copied = skipped_bytes;
         for (at, data_range) in other.deferred_strings.drain(..) {
             self.raw(&other.bytes[copied..at]);
             copied = data_range.end;
@@ -331,7 +332,7 @@ mod tests {
                     output.string(&text);
                 }
             }
-            joined.append(&mut apart);
+            joined.append(&mut apart, 0);
             prop_assert!(apart.bytes.is_empty());
             prop_assert_eq!(joined.bytes, there.bytes);
         }

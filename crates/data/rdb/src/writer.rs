@@ -94,6 +94,8 @@ pub struct Section {
     out: Output<'static>,
     /// The database selected at the end of the section.
     db: Option<DbIndex>,
+    /// The database selected by the section's first bytes, and their number.
+    first_select: Option<(DbIndex, usize)>,
     entries: u64,
 }
 
@@ -103,8 +105,25 @@ impl Section {
         Section::with_output(Output::deferred(options.compress), options)
     }
 
+    /// Creates an empty section that does the compression itself.
+    pub fn compressing(options: RdbOptions) -> Section {
+        Section::with_output(Output::new(options.compress), options)
+    }
+
     fn with_output(out: Output<'static>, options: RdbOptions) -> Section {
-        Section { out: out.with_dialect(options.dialect), db: None, entries: 0 }
+        Section { out: out.with_dialect(options.dialect), db: None, first_select: None, entries: 0 }
+    }
+
+    /// Moves the entries of another section to the end of this one.
+    pub fn append(&mut self, other: &mut Section) {
+        // A loader's batch ends at each `SELECT`, so a needless one is left out.
+        let first_select = other.first_select.take();
+        if let Some((db, _)) = first_select {
+            self.select(db);
+        }
+        self.out.append(&mut other.out, first_select.map_or(0, |(_, len)| len));
+        self.entries += std::mem::take(&mut other.entries);
+        self.db = other.db.take().or(self.db);
     }
 
     /// Adds a key. Databases may be interleaved.
@@ -125,8 +144,12 @@ impl Section {
 
     fn select(&mut self, db: DbIndex) {
         if self.db.replace(db) != Some(db) {
+            let is_first = self.is_empty();
             self.out.byte(op::SELECT);
             self.out.length(usize::from(db.0));
+            if is_first {
+                self.first_select = Some((db, self.len()));
+            }
         }
     }
 
@@ -134,7 +157,8 @@ impl Section {
     #[must_use]
     pub fn take(&mut self) -> Section {
         self.out.bytes.shrink_to_fit();
-        let empty = Section { out: self.out.empty_like(), db: None, entries: 0 };
+        let out = self.out.empty_like();
+        let empty = Section { out, db: None, first_select: None, entries: 0 };
         std::mem::replace(self, empty)
     }
 
@@ -163,7 +187,7 @@ pub struct Writer {
 impl Writer {
     /// A stream that begins with this preamble.
     pub fn new(preamble: &Preamble, options: RdbOptions) -> Writer {
-        let section = Section::with_output(Output::new(options.compress), options);
+        let section = Section::compressing(options);
         let mut writer = Writer { section, crc: options.checksum.then_some(0) };
         writer.section.out.raw(&options.header());
         writer.aux("redis-ver", preamble.redis_version.as_bytes());
@@ -256,10 +280,7 @@ impl Writer {
 
     /// Moves the entries of a section to the end of the stream.
     pub fn append(&mut self, section: &mut Section) {
-        let dest = &mut self.section;
-        dest.out.append(&mut section.out);
-        dest.entries += std::mem::take(&mut section.entries);
-        dest.db = section.db.take().or(dest.db);
+        self.section.append(section);
     }
 
     /// Adds the result of [`Section::into_bytes`].

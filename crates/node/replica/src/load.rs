@@ -12,14 +12,12 @@ use slotward_engine::state::loading::{CurrentLoad, LoadProgress};
 use slotward_engine::state::regions::POSITIONS_AUX;
 use slotward_keyspace::{Detached, Keyspace};
 use slotward_runtime::memory;
-use slotward_runtime::threads::allow_preemption;
+use slotward_runtime::threads::{allow_preemption, cores};
 use slotward_storage::load::{self, ExpiredKeyPolicy, LoadError, RdbMetadata, STREAM_DB_AUX};
 use slotward_storage::parts::LoadedParts;
 use slotward_storage::spool::spool_file;
 use tokio::sync::oneshot;
 
-/// Number of loader threads. Few, because the old data is still being served.
-const THREADS: usize = 2;
 /// Values up to this size are checked even on a node that is above its limit.
 const CHECKED_VALUE_BYTES_MIN: u64 = 16 << 20;
 const FILE_CHUNK_BYTES: usize = 256 << 10;
@@ -75,6 +73,17 @@ impl OldDataDropper {
     }
 }
 
+/// The number of loader threads: half of the cores, because the old data may still be served. Each
+/// has buffers, so a small node gets fewer.
+fn threads(live: &LiveSettings) -> usize {
+    const MAXMEMORY_PER_THREAD: u64 = 64 << 20;
+    let by_memory = match live.maxmemory {
+        0 => usize::MAX,
+        maxmemory => (maxmemory / MAXMEMORY_PER_THREAD) as usize,
+    };
+    (cores() / 2).min(by_memory).clamp(2, 8)
+}
+
 /// Starts a thread that loads the RDB into a new keyspace.
 pub(super) fn start(
     node: Arc<Node>,
@@ -125,7 +134,7 @@ pub(super) fn start_spooling(
             is_too_large |= memory::allocated() > ceiling;
             if is_too_large { None } else { spool_chunk() }
         };
-        let mut checked = load::check(ChunkReader::new(next), node.keyspace, &live, THREADS);
+        let mut checked = load::check(ChunkReader::new(next), node.keyspace, &live, threads(&live));
         if is_too_large {
             memory::purge_all();
             while spool_chunk().is_some() {}
@@ -210,7 +219,8 @@ fn load(
 ) -> Result<LoadedDataSet, LoadError> {
     // Only the master deletes expired keys.
     let expired_policy = ExpiredKeyPolicy::Keep;
-    let (metadata, _, _) = load::load(source, &keyspace, live, expired_policy, THREADS, progress)?;
+    let (metadata, _, _) =
+        load::load(source, &keyspace, live, expired_policy, threads(live), progress)?;
     let stream_db = metadata.aux.get(STREAM_DB_AUX).and_then(|db| db.parse().ok()).unwrap_or(0);
     let keys = progress.keys.load(Ordering::Relaxed);
     let positions = metadata.aux.get(POSITIONS_AUX).cloned();

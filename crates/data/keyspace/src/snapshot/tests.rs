@@ -316,6 +316,11 @@ fn walk_is_consistent_under_concurrent_writes() {
                     }
                 });
             }
+            scope.spawn(|| {
+                let mut cursor = WalkCursor::within(Slot::all().step_by(2).collect());
+                let output: WalkOutput<'_> = &|db, entries| sink.group(db, entries);
+                while keyspace.walk_snapshot_into(id, &mut cursor, 5, output) != WalkStep::Done {}
+            });
             while keyspace.walk_snapshot(id, &mut cursor, 5) != WalkStep::Done {}
         });
         drop(world.keyspace.end_snapshot(id));

@@ -1,11 +1,13 @@
 //! Point-in-time snapshots, encoded as an RDB stream while writes continue.
 //!
 //! A snapshot starts inside the worker barrier, which ties it to a log offset. The snapshot thread
-//! then scans and encodes the keyspace. Before changing an entry that the scan has not reached, a
-//! writer encodes it into a side buffer (copy-on-write), which the snapshot thread merges into the
-//! stream. Used for full syncs (`replication`), RDB files (`save`) and AOF bases.
+//! then scans and encodes the keyspace, with helpers on idle cores (`scan`). Before changing an
+//! entry that the scan has not reached, a writer encodes it into a side buffer (copy-on-write), which
+//! the snapshot thread merges into the stream. Used for full syncs (`replication`), RDB files (`save`)
+//! and AOF bases.
 
 mod save;
+mod scan;
 mod set_aside;
 
 use std::collections::BTreeMap;
@@ -22,7 +24,7 @@ use slotward_engine::state::regions::POSITIONS_AUX;
 use slotward_engine::state::saves::Progress;
 use slotward_engine::state::snapshot_size::SnapshotSize;
 use slotward_keyspace::{
-    DbIndex, EntryRef, Frozen, LargeEntry, SnapshotId, SnapshotSink, ValueRef, WalkCursor, WalkStep,
+    DbIndex, EntryRef, Frozen, LargeEntry, SnapshotId, SnapshotSink, ValueRef,
 };
 use slotward_rdb::{Dialect, Preamble, RdbOptions, ReplicationAux, Section, Writer};
 use slotward_replication::StreamPoint;
@@ -34,6 +36,7 @@ use slotward_topology::ShardId;
 use slotward_types::{Epoch, Slot, slot_of};
 
 use crate::parts::{self, LateFields};
+use scan::{Helpers, Scan, Scanner};
 use set_aside::SetAside;
 
 pub use save::{
@@ -47,10 +50,6 @@ const CHUNK_BYTES: usize = 256 << 10;
 /// After this long, a partial chunk is output. Data that compress well, or come from a slow disk, can
 /// take longer to fill one than a replica waits.
 const SILENCE_MAX: Duration = Duration::from_millis(500);
-/// Entries scanned between barrier checks. Takes a fraction of a millisecond.
-const SCAN_BATCH: usize = 128;
-/// Entries per step when `rdb-key-save-delay` is set.
-const DELAYED_SCAN_BATCH: usize = 8;
 /// Number of copy-on-write side buffers; a writer takes the first that is unlocked. Other
 /// snapshots' threads add a lot of data, and may be preempted while holding a buffer's lock.
 const SIDE_BUFFERS: usize = 4;
@@ -153,7 +152,7 @@ impl PreparedSnapshot {
             pressure: self.node.persistence.pressure.clone(),
             slots: self.slots,
             writer: Mutex::new(writer),
-            scanned: Mutex::new(Section::new(self.options)),
+            options: self.options,
             side_buffers: std::array::from_fn(|_| Mutex::new(section())),
             full_buffers: Mutex::default(),
             large_entries: Mutex::default(),
@@ -193,12 +192,10 @@ fn dialect(settings: &Settings) -> Dialect {
     if settings.rdb_dialect == "valkey" { Dialect::Valkey } else { Dialect::Redis }
 }
 
-/// Receives entries from the scan, and from writers about to change them.
+/// Receives the entries that writers are about to change, and the large ones.
 struct Sink {
     writer: Mutex<Writer>,
-    /// Entries encoded under slot locks in the current step. Further processing happens after
-    /// unlocking.
-    scanned: Mutex<Section>,
+    options: RdbOptions,
     /// Buffers for copy-on-write entries. Uncompressed, since the volume can be high.
     side_buffers: [Mutex<Section>; SIDE_BUFFERS],
     /// Full side buffers awaiting output.
@@ -215,10 +212,6 @@ struct Sink {
 
 impl SnapshotSink for Sink {
     fn group(&self, db: DbIndex, entries: &mut dyn Iterator<Item = EntryRef<'_>>) {
-        self.encode(&mut self.scanned.lock(), db, entries);
-    }
-
-    fn group_ahead(&self, db: DbIndex, entries: &mut dyn Iterator<Item = EntryRef<'_>>) {
         let free = self.side_buffers.iter().find_map(Mutex::try_lock);
         let mut buffer = free.unwrap_or_else(|| self.side_buffers[0].lock());
         let len_before = buffer.len();
@@ -265,6 +258,10 @@ impl Sink {
         self.progress.size.on_read(read_bytes);
     }
 
+    fn has_large(&self) -> bool {
+        !self.large_entries.lock().is_empty()
+    }
+
     fn next_large(&self) -> Option<(LargeEntry, PendingEntry)> {
         self.large_entries.lock().pop()
     }
@@ -278,7 +275,6 @@ impl Sink {
     /// Returns the encoded bytes once there are `bytes_min` of them.
     fn next_chunk(&self, bytes_min: usize) -> Option<Vec<u8>> {
         let mut writer = self.writer.lock();
-        writer.append(&mut self.scanned.lock());
         while writer.pending_bytes() < bytes_min {
             writer.append(&mut self.next_full_buffer()?);
         }
@@ -315,8 +311,6 @@ impl Snapshot {
         mut emit: impl FnMut(Vec<u8>) -> io::Result<()> + Send,
     ) -> io::Result<u64> {
         allow_preemption();
-        let mut cursor =
-            self.sink.slots.clone().map_or_else(WalkCursor::default, WalkCursor::within);
         let mut yielder = Yielder::new();
         let mut bytes = 0;
         let pressure = &self.node.persistence.pressure;
@@ -335,7 +329,11 @@ impl Snapshot {
             self.emit_chunks(&mut yielder, &mut emit)?;
         }
         let mut set_aside = SetAside::new(&self.node);
-        self.scan(&mut cursor, &mut set_aside, &mut emit)?;
+        let scan = Scan::new(&self.node, self.id, &self.sink);
+        std::thread::scope(|scope| {
+            let scanner = Scanner::new(&scan, &self.participant);
+            self.scan(scanner, Helpers::start(&scan, scope), &mut set_aside, &mut emit)
+        })?;
         // The sink receives no more entries after this call.
         let remaining = self.node.keyspace.end_snapshot(self.id);
         self.sink.flush_side_buffers();
@@ -361,20 +359,22 @@ impl Snapshot {
 
     fn scan(
         &self,
-        cursor: &mut WalkCursor,
+        mut scanner: Scanner<'_>,
+        mut helpers: Helpers<'_>,
         set_aside: &mut SetAside,
         emit: &mut (dyn FnMut(Vec<u8>) -> io::Result<()> + Send),
     ) -> io::Result<()> {
         let mut yielder = Yielder::new();
         loop {
             let delay_us = self.node.live.load().settings.rdb_key_save_delay;
-            let entries = if delay_us > 0 { DELAYED_SCAN_BATCH } else { SCAN_BATCH };
-            let scanned = {
-                // The walk locks slots, which requires a guard. It is held for one step only, so
-                // that a barrier action does not wait for the whole snapshot.
-                let _barrier_guard = self.participant.enter();
-                self.node.keyspace.walk_snapshot(self.id, cursor, entries)
+            helpers.adjust(delay_us > 0);
+            let is_done = if scanner.step(delay_us > 0) {
+                self.sink.writer.lock().append(&mut scanner.scanned);
+                false
+            } else {
+                helpers.wait()
             };
+            helpers.sections().for_each(|mut section| self.sink.writer.lock().append(&mut section));
             self.node.persistence.pressure.record_progress();
             // The newest comes first, since a writer may be waiting for it.
             while let Some((entry, _pending)) = self.sink.next_large() {
@@ -393,7 +393,7 @@ impl Snapshot {
             }
             set_aside.append_next(&mut self.sink.writer.lock())?;
             self.emit_chunks(&mut yielder, emit)?;
-            yielder.after_walk(scanned);
+            yielder.after_walk(scanner.last_step);
             let keys = self.sink.writer.lock().entries();
             let added = keys - self.progress.keys.swap(keys, Ordering::Relaxed);
             if delay_us > 0 {
@@ -402,7 +402,7 @@ impl Snapshot {
             if self.progress.is_stopped() {
                 return Err(cancelled());
             }
-            if scanned == WalkStep::Done {
+            if is_done {
                 return Ok(());
             }
         }
