@@ -443,6 +443,11 @@ impl Stats {
         self.workers.iter().map(|stats| stats.changes.get()).sum()
     }
 
+    /// The batches of requests that were read since startup.
+    pub fn client_reads(&self) -> u64 {
+        self.workers.iter().map(|stats| stats.reads.get()).sum()
+    }
+
     /// The sums since the start or the last reset, without the per-command counters.
     pub fn totals(&self) -> Totals {
         self.since_reset(self.sums(0))

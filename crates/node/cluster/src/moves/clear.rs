@@ -14,7 +14,7 @@ use slotward_storage::rollback;
 use slotward_topology::SlotRanges;
 use slotward_types::Slot;
 
-use super::YIELD_PAUSE;
+use super::pacer::Pacer;
 use crate::control;
 
 /// The polling interval while waiting for a lease.
@@ -30,6 +30,7 @@ const BATCHES_PER_YIELD: usize = 32;
 pub(super) async fn run(worker: Rc<Worker>) {
     let moves = &worker.node.cluster.moves;
     let mut removals = 0;
+    let mut pacer = Pacer::default();
     loop {
         moves.clear_wakeup.notified().await;
         let stranded = moves.unserved.lock().to_save.clone();
@@ -57,7 +58,7 @@ pub(super) async fn run(worker: Rc<Worker>) {
                     removals += 1;
                     if removals % BATCHES_PER_YIELD == 0 {
                         replica_lag::wait_for_followers(&worker.node).await;
-                        tokio::time::sleep(YIELD_PAUSE).await;
+                        pacer.after_batch(&worker.node).await;
                     }
                 }
             }

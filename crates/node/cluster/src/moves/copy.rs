@@ -140,11 +140,14 @@ impl SnapshotSink for Sink {
             return;
         }
         let mut out = self.out.lock();
+        let (mut keys, mut bytes) = (0, 0);
         for entry in entries {
-            self.progress.keys_copied.fetch_add(1, Ordering::Relaxed);
-            self.progress.size.on_read(SnapshotSize::of_entry(&entry));
+            keys += 1;
+            bytes += SnapshotSize::of_entry(&entry);
             out.entry(db, &entry);
         }
+        self.progress.keys_copied.fetch_add(keys, Ordering::Relaxed);
+        self.progress.size.on_read(bytes);
         self.end_part(&mut out, PART_BYTES);
     }
 

@@ -14,6 +14,7 @@ pub mod copy;
 mod filter;
 pub mod flush;
 pub mod measure;
+mod pacer;
 mod quorum;
 mod source;
 mod target;
@@ -49,6 +50,7 @@ use tokio::time::{MissedTickBehavior, interval, timeout};
 
 use crate::control;
 use flush::DurableOffsets;
+use pacer::Pacer;
 use quorum::QuorumGate;
 use source::{Job, OutgoingCopy};
 
@@ -56,9 +58,6 @@ pub use target::{Source, serve};
 
 /// The tick interval while a move is in progress.
 const TICK: Duration = Duration::from_millis(10);
-/// The pause between batches of background work, so that clients get CPU time on hosts with few
-/// cores.
-const YIELD_PAUSE: Duration = Duration::from_millis(1);
 /// Timeout for the source to lock all slots for the final handoff.
 const LOCK_TIMEOUT: Duration = Duration::from_millis(500);
 /// Timeout for a step of an incoming move while the slots of an outgoing one are paused.
@@ -107,6 +106,7 @@ struct MoveDriver {
     invalidated: BTreeSet<MoveId>,
     /// The payload of the piece being processed.
     commands: Vec<u8>,
+    pacer: Pacer,
     was_busy: bool,
 }
 
@@ -137,6 +137,7 @@ async fn run(worker: Rc<Worker>, me: Member, mut events: mpsc::UnboundedReceiver
         flush_count: 0,
         invalidated: BTreeSet::new(),
         commands: Vec::new(),
+        pacer: Pacer::default(),
         was_busy: false,
     };
     slotward_tasks::spawn_local(clear::run(driver.worker.clone()));
@@ -389,7 +390,7 @@ impl MoveDriver {
                     return Some(MoveEvent::StageFailed(key.id));
                 }
                 if let Piece::Part(..) = piece {
-                    tokio::time::sleep(YIELD_PAUSE).await;
+                    self.pacer.after_batch(&self.node).await;
                 }
             }
             MoveRecord::Install { key, slots: _ } => self.unstage(key),
