@@ -29,7 +29,16 @@ struct BlockHeader {
     fields_at: usize,
 }
 
+#[inline(always)]
 fn read_int(bytes: &[u8], at: usize) -> (i64, usize) {
+    // Flags, counts and most deltas are stored as one byte.
+    match bytes[at] {
+        small @ 0..=0x7f => (small.into(), at + 1),
+        _ => read_wide_int(bytes, at),
+    }
+}
+
+fn read_wide_int(bytes: &[u8], at: usize) -> (i64, usize) {
     let (item, next) = codec::read_bare(bytes, at);
     (item.as_int().expect("block metadata is an integer"), next)
 }
@@ -198,6 +207,11 @@ impl<'a> Cursor<'a> {
         }
     }
 
+    /// Skips the entries before the one at this offset.
+    pub(super) fn starting_at(self, offset: usize) -> Cursor<'a> {
+        Cursor { front: offset, ..self }
+    }
+
     fn read(&self, at: usize) -> StreamEntry<'a> {
         let (flags, next) = read_int(self.bytes, at);
         let (ms, next) = read_int(self.bytes, next);
@@ -284,6 +298,12 @@ pub(super) fn last_id(first_id: StreamId, pack: &Pack) -> StreamId {
     std::iter::from_fn(|| cursor.next_stored()).last().map_or(first_id, |entry| entry.id)
 }
 
+/// Whether all of the block's entries, including tombstones, have a lower ID.
+pub(super) fn is_below(first_id: StreamId, pack: &Pack, id: StreamId) -> bool {
+    let mut cursor = Cursor::new(first_id, pack);
+    std::iter::from_fn(|| cursor.next_stored()).all(|entry| entry.id < id)
+}
+
 /// Offset of the live entry with this ID.
 pub(super) fn find(first_id: StreamId, pack: &Pack, id: StreamId) -> Option<usize> {
     let mut cursor = Cursor::new(first_id, pack);
@@ -322,7 +342,7 @@ pub(super) fn validate(first_id: StreamId, pack: &Pack) -> Result<StreamId, Inva
     };
     let skip = |count: usize, mut at: usize| {
         for _ in 0..count {
-            at = item(at)?.1;
+            at = if at < end { pack.skip(at) } else { return Err(InvalidPack) };
         }
         Ok(at)
     };

@@ -69,6 +69,8 @@ struct Tail {
     listpack_len: usize,
     /// Offset of the last entry, which is live.
     last_offset: usize,
+    /// No other live entry has a higher ID.
+    previous_id: StreamId,
 }
 
 impl Clone for StreamLog {
@@ -178,7 +180,9 @@ impl StreamLog {
                 self.block_bytes -= pack.allocated_bytes();
                 let (added_bytes, last) = block::append(pack, first, id, fields);
                 self.block_bytes += pack.allocated_bytes();
-                self.tail = Some(Tail { listpack_len: block_len + added_bytes, last_offset: last });
+                let listpack_len = block_len + added_bytes;
+                self.tail =
+                    Some(Tail { listpack_len, last_offset: last, previous_id: self.last_id });
                 self.record_append(id);
                 return Ok(());
             }
@@ -273,7 +277,7 @@ impl StreamLog {
 
     /// Whether there is an entry with this id.
     pub fn contains(&self, id: StreamId) -> bool {
-        self.block_of(id).is_some_and(|(first, pack)| block::find(first, pack, id).is_some())
+        self.get(id).is_some()
     }
 
     /// Deletes an entry by ID. Returns whether it existed.
@@ -322,7 +326,9 @@ impl StreamLog {
     ) -> u64 {
         let mut removed = 0;
         let mut from = StreamId::MIN;
-        while let Some((&first, pack)) = self.blocks.range(from..).next() {
+        loop {
+            let mut blocks = self.blocks.range(from..);
+            let Some((&first, pack)) = blocks.next() else { break };
             let live = block::live(pack);
             let over_limit = trim.limit != 0 && removed + live > trim.limit;
             if first > last_candidate
@@ -333,7 +339,10 @@ impl StreamLog {
             }
             let whole_block = match trim.to {
                 TrimThreshold::Length(max) => self.length - live >= max,
-                TrimThreshold::Id(id) => block::last_id(first, pack) < id,
+                TrimThreshold::Id(id) => {
+                    blocks.next().is_some_and(|(next, _)| *next <= id)
+                        || block::is_below(first, pack, id)
+                }
             };
             if !whole_block && trim.approximate && may_remove.is_none() {
                 break;
@@ -404,13 +413,24 @@ impl StreamLog {
 
     /// The entries in `start..=end`.
     pub fn range(&self, start: StreamId, end: StreamId) -> Entries<'_> {
+        // Readers that keep up ask for what follows the last entry, or the one before.
+        if let Some(tail) = self.tail.filter(|tail| start > tail.previous_id)
+            && let Some((first, pack)) = self.blocks.last_key_value()
+        {
+            let current = Some(Cursor::new(*first, pack).starting_at(tail.last_offset));
+            return Entries { blocks: btree_map::Range::default(), current, start, end };
+        }
+        Entries { blocks: self.blocks_between(start, end), current: None, start, end }
+    }
+
+    /// The blocks that may have entries in `start..=end`.
+    fn blocks_between(
+        &self,
+        start: StreamId,
+        end: StreamId,
+    ) -> btree_map::Range<'_, StreamId, Shareable<Pack>> {
         let from = self.block_of(start).map_or(start, |(first, _)| first);
-        let blocks = if from <= end {
-            self.blocks.range(from..=end)
-        } else {
-            self.blocks.range(StreamId::MIN..StreamId::MIN)
-        };
-        Entries { blocks, current: None, start, end }
+        if from <= end { self.blocks.range(from..=end) } else { btree_map::Range::default() }
     }
 
     /// The entries in `start..=end`, in reverse order.
@@ -418,7 +438,7 @@ impl StreamLog {
         let reaches_tail = self.blocks.last_key_value().is_some_and(|(first, _)| *first <= end);
         let last = self.tail.filter(|_| reaches_tail).map(|tail| tail.last_offset);
         EntriesBack {
-            blocks: self.range(start, end).blocks,
+            blocks: self.blocks_between(start, end),
             current: None,
             last_offset: last,
             start,

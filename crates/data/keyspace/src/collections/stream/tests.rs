@@ -57,6 +57,16 @@ fn check(log: &StreamLog, model: &BTreeMap<StreamId, Fields>) {
     assert_eq!(back, want);
     assert_eq!(log.len(), model.len() as u64);
     assert_eq!(log.first_id(), want.first().map_or(StreamId::MIN, |(id, _)| *id));
+    for (id, _) in want.iter().rev().take(3) {
+        for start in [Some(*id), id.next()].into_iter().flatten() {
+            assert!(
+                log.range(start, end)
+                    .map(|entry| entry.id)
+                    .eq(model.range(start..).map(|(id, _)| *id))
+            );
+            assert_eq!(log.contains(start), model.contains_key(&start));
+        }
+    }
     for pair in want.windows(3) {
         let (start, end) = (pair[1].0, pair[2].0);
         assert_eq!(log.range(start, end).map(|entry| entry.id).collect::<Vec<_>>(), [start, end]);
