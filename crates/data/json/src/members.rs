@@ -132,10 +132,12 @@ impl<'a> Members<'a> {
         // Compare tags first: they encode the length, which differs for most names.
         let tag = SHORT_STRING | name.len() as u8;
         let is_long = name.len() > SHORT_STRING_MAX;
+        // Names of one length tend to be numbered, and so differ in their last byte.
+        let is_name = |other: &[u8]| other.last() == name.last() && other == name;
         let bytes = self.rest;
         let mut begin = 0;
         while begin < bytes.len() {
-            if (bytes[begin] == tag || is_long) && string_at(bytes, begin) == name {
+            if (bytes[begin] == tag || is_long) && is_name(string_at(bytes, begin)) {
                 (self.rest, self.next) = (&bytes[begin..], self.next + begin as u32);
                 return Some(self.next_packed());
             }

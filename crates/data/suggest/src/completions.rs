@@ -284,7 +284,7 @@ impl Suggestions {
                 }
                 Ok(None) => {}
                 // No string with this prefix can match.
-                Err(bytes) => match prefix_successor(&text.lower[..bytes]) {
+                Err(bytes) => match next_candidate(&text.lower[..bytes], query) {
                     Some(next) => texts = self.iter_from(&next),
                     None => break,
                 },
@@ -330,6 +330,17 @@ fn prefix_edit_distance(word: &str, text: &str) -> Result<Option<u32>, usize> {
         }
     }
     Ok((min_edits <= 1).then_some(min_edits as u32))
+}
+
+/// The smallest string that may still match `word`, after a prefix whose last character rules that out.
+fn next_candidate(prefix: &str, word: &str) -> Option<String> {
+    let mut before = prefix.chars();
+    let last = before.next_back()?;
+    // No character does worse in that place than one that the word lacks.
+    match word.chars().filter(|other| *other > last).min() {
+        Some(next) => Some(before.chain([next]).collect()),
+        None => prefix_successor(before.as_str()),
+    }
 }
 
 /// The smallest string greater than all strings with this prefix.

@@ -27,6 +27,20 @@ fn dictionary(texts: &[(&str, f32)]) -> Suggestions {
 }
 
 #[test]
+fn a_fuzzy_search_skips_no_match() {
+    let word = |number: usize| -> String {
+        format!("{number:o}").bytes().map(|digit| char::from(digit - b'0' + b'a')).collect()
+    };
+    let words: Vec<String> = (0..4096).step_by(7).map(word).collect();
+    let all = dictionary(&Vec::from_iter(words.iter().map(|text| (text.as_str(), 1.0))));
+    for query in (0..4096).step_by(97).map(word) {
+        let query = fuzzy(&query, words.len());
+        let alone = words.iter().filter(|text| !dictionary(&[(text, 1.0)]).get(&query).is_empty());
+        assert_eq!(all.get(&query).len(), alone.count(), "{query:?}");
+    }
+}
+
+#[test]
 fn short_completions_with_high_scores_come_first() {
     let suggestions = dictionary(&[
         ("Hello", 1.0),

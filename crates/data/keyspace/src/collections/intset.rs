@@ -158,17 +158,18 @@ impl IntSet {
 
     /// Returns the number's index, or `Err` with its insertion point.
     pub(super) fn search(&self, number: i64) -> Result<usize, usize> {
-        let mut low = 0;
-        let mut high = self.len();
-        while low < high {
-            let middle = (low + high) / 2;
-            match self.at(middle).cmp(&number) {
-                std::cmp::Ordering::Equal => return Ok(middle),
-                std::cmp::Ordering::Less => low = middle + 1,
-                std::cmp::Ordering::Greater => high = middle,
-            }
+        fn among<const WIDTH: usize>(
+            bytes: &[u8],
+            number: i64,
+            decode: impl Fn([u8; WIDTH]) -> i64,
+        ) -> Result<usize, usize> {
+            bytes.as_chunks().0.binary_search_by_key(&number, |bytes| decode(*bytes))
         }
-        Err(low)
+        match self.width() {
+            2 => among(self.numbers(), number, |bytes| i16::from_le_bytes(bytes).into()),
+            4 => among(self.numbers(), number, |bytes| i32::from_le_bytes(bytes).into()),
+            _ => among(self.numbers(), number, i64::from_le_bytes),
+        }
     }
 
     fn widen(&mut self, width: usize) {
