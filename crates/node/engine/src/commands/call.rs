@@ -191,6 +191,25 @@ impl NodeCall<'_> {
         self.in_slot_with_policy(self.node.expiry_policy(), slot, db, work).await
     }
 
+    /// Like `in_slot`, for the fast path of [`Handler::ImmediateOrAsync`]. Returns `None` if the
+    /// slot is locked.
+    pub fn try_in_slot<R>(
+        &mut self,
+        slot: Slot,
+        db: DbIndex,
+        work: impl FnOnce(&mut Db<'_>, &mut Self) -> R,
+    ) -> Option<R> {
+        let (node, live) = (self.node, self.live);
+        let mut locked = Locked::from(node.keyspace.try_lock(slot)?);
+        let (policy, limits) = (node.expiry_policy(), &live.data.limits);
+        let mut view = Db::new(node.keyspace, &mut locked, db, self.now, policy, limits);
+        let result = work(&mut view, self);
+        if view.has_expired() {
+            node.propagate_expired(&mut view);
+        }
+        Some(result)
+    }
+
     /// Like `in_slot`, with an explicit expiry policy.
     pub async fn in_slot_with_policy<R>(
         &mut self,

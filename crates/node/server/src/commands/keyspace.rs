@@ -11,7 +11,7 @@ use slotward_engine::commands::call::{
     CommandResult, Handler, HandlerFuture, NodeCall, NodeCommand,
 };
 use slotward_engine::commands::rows::{SLOTS_PER_TURN, db_index, row};
-use slotward_keyspace::{Db, DbIndex, DbSet, Locked};
+use slotward_keyspace::{DbIndex, DbSet, Locked};
 use slotward_storage::saves;
 use slotward_types::{Slot, glob_match};
 
@@ -208,17 +208,13 @@ fn try_randomkey(call: &mut NodeCall<'_>) -> Option<CommandResult> {
         call.reply.null();
         return Some(Ok(()));
     };
-    let keyspace = call.node.keyspace;
-    let db = call.caller.db;
-    if keyspace.is_due(slot, call.now) {
+    if call.node.keyspace.is_due(slot, call.now) {
         return None;
     }
-    let mut locked = Locked::from(keyspace.try_lock(slot)?);
-    let policy = call.node.expiry_policy();
-    let limits = &call.live.data.limits;
-    let mut view = Db::new(keyspace, &mut locked, db, call.now, policy, limits);
-    call.reply.bulk(view.random_in_slot(slot, random)?.key);
-    Some(Ok(()))
+    call.try_in_slot(slot, call.caller.db, |view, call| {
+        call.reply.bulk(view.random_in_slot(slot, random)?.key);
+        Some(Ok(()))
+    })?
 }
 
 fn randomkey<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {

@@ -10,6 +10,7 @@ use slotward_engine::commands::rows::{ANYTIME, container, row};
 use slotward_keyspace::{Db, DbIndex, ExpiryPolicy, Locked};
 use slotward_resp::Reply;
 use slotward_runtime::memory;
+use slotward_types::{Slot, slot_of};
 
 use super::memory_doctor::doctor;
 
@@ -34,7 +35,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
                 complexity: "O(N) in the number of samples",
                 ..server("usage", -3, Flags::READ, "4.0.0", "Estimates a key's size in bytes.")
             },
-            Handler::Async(usage),
+            Handler::ImmediateOrAsync(try_usage, usage),
         ),
         NodeCommand::new(
             server("purge", 2, Flags::NONE, "4.0.0", "Releases unused memory to the OS.")
@@ -78,34 +79,36 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
     ],
 )];
 
+/// Checks the arguments of `MEMORY USAGE`, and returns the key's slot.
+fn usage_slot(call: &NodeCall<'_>) -> Result<Slot, CmdError> {
+    match call.argv.len() {
+        3 => {}
+        5 if call.is_word(3, "SAMPLES") && call.int(4)? >= 0 => {}
+        _ => return Err(CmdError::Syntax),
+    }
+    Ok(slot_of(call.arg(2)))
+}
+
+fn reply_usage(view: &mut Db<'_>, call: &mut NodeCall<'_>) {
+    let key = call.node.keyspace.key(call.arg(2));
+    view.allow_hidden_members();
+    let Some(bytes) = view.object_info(&key).map(|info| info.memory_bytes) else {
+        return call.reply.null();
+    };
+    let reported = view.module_value(&key).and_then(|value| {
+        Some((bytes - value.bytes).saturating_add(value.object.reported_bytes()?))
+    });
+    call.reply.integer(reported.unwrap_or(bytes) as i64);
+}
+
+/// Tools send one for every key.
+fn try_usage(call: &mut NodeCall<'_>) -> Option<CommandResult> {
+    call.try_in_slot(usage_slot(call).ok()?, call.caller.db, reply_usage).map(Ok)
+}
+
 fn usage<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
     Box::pin(async move {
-        match call.argv.len() {
-            3 => {}
-            5 if call.is_word(3, "SAMPLES") => {
-                if call.int(4)? < 0 {
-                    return Err(CmdError::Syntax);
-                }
-            }
-            _ => return Err(CmdError::Syntax),
-        }
-        let bytes = call.arg(2).to_vec();
-        let key = call.node.keyspace.key(&bytes);
-        let db = call.caller.db;
-        let info = call
-            .in_slot(key.slot, db, |view, _| {
-                view.allow_hidden_members();
-                let bytes = view.object_info(&key)?.memory_bytes;
-                let reported = view.module_value(&key).and_then(|value| {
-                    Some((bytes - value.bytes).saturating_add(value.object.reported_bytes()?))
-                });
-                Some(reported.unwrap_or(bytes))
-            })
-            .await;
-        match info {
-            Some(bytes) => call.reply.integer(bytes as i64),
-            None => call.reply.null(),
-        }
+        call.in_slot(usage_slot(call)?, call.caller.db, reply_usage).await;
         Ok(())
     })
 }
