@@ -220,8 +220,9 @@ def test_a_slot_that_moves_key_by_key_during_an_export_is_complete(start_node):
     source, target = nodes = [start_node("--cluster-enabled", "yes") for _ in range(2)]
     join(nodes)
     # The tags "f", "b" and "a" belong to the slots 3168, 3300 and 15495. The full pipe suspends the export.
-    keys = [f"{{{tag}}}{n}" for tag in "fa" for n in range(1500)]
-    for node, part in ((source, keys[:1500]), (target, keys[1500:]), (source, ["{b}moves"])):
+    # It reads up to five pages of 1,000 keys ahead.
+    keys = [f"{{{tag}}}{n}" for tag in "fa" for n in range(8000)]
+    for node, part in ((source, keys[:8000]), (target, keys[8000:]), (source, ["{b}moves"])):
         eventually(functools.partial(node.call, "MSET", *(word for key in part for word in (key, "x" * 200))), "writes")
     with start(source, "export", stdout=subprocess.PIPE) as exporting:
         exported = exporting.stdout.readline()

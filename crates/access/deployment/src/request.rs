@@ -61,7 +61,10 @@ impl Request {
 }
 
 pub(crate) fn encode(words: &[&[u8]]) -> Vec<u8> {
-    let mut bytes = Vec::new();
+    /// Enough for the array's header, or for the framing of one word.
+    const FRAMING_BYTES: usize = 16;
+    let len = words.iter().fold(FRAMING_BYTES, |len, word| len + word.len() + FRAMING_BYTES);
+    let mut bytes = Vec::with_capacity(len);
     encode_command(&mut bytes, words.iter().copied());
     bytes
 }

@@ -18,6 +18,7 @@ mod frame;
 mod import;
 mod memory;
 mod read;
+mod reader;
 mod record;
 mod router;
 mod scan;

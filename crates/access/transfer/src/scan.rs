@@ -27,6 +27,21 @@ pub enum Selection {
     Key(Vec<u8>),
 }
 
+impl Selection {
+    pub(crate) fn matches(&self, key: &[u8]) -> bool {
+        matches!(self, Selection::Matching { pattern, .. } if glob_match(pattern, key))
+    }
+
+    pub(crate) fn selects_type(&self, name: &str) -> bool {
+        match self {
+            Selection::Matching { type_name: Some(wanted), .. } => {
+                wanted.eq_ignore_ascii_case(name)
+            }
+            _ => true,
+        }
+    }
+}
+
 pub(crate) struct Scan {
     selection: Selection,
     cursor: Vec<u8>,
@@ -81,19 +96,6 @@ impl Scan {
         } else {
             slots.slots().map(|slot| scan(Method::Unchecked(Some(slot)))).collect()
         })
-    }
-
-    pub(crate) fn matches(&self, key: &[u8]) -> bool {
-        matches!(&self.selection, Selection::Matching { pattern, .. } if glob_match(pattern, key))
-    }
-
-    pub(crate) fn selects_type(&self, name: &str) -> bool {
-        match &self.selection {
-            Selection::Matching { type_name: Some(wanted), .. } => {
-                wanted.eq_ignore_ascii_case(name)
-            }
-            _ => true,
-        }
     }
 
     /// Returns the next keys, or `None` at the end.

@@ -20,7 +20,7 @@ use slotward_topology::SlotRanges;
 use tokio::time::sleep;
 
 use crate::Error;
-use crate::export::is_key_denied;
+use crate::reader::is_key_denied;
 use crate::router::{Router, checked, key_command};
 use crate::scan::{self, Scan, Selection};
 

@@ -13,7 +13,7 @@ use slotward_admin_client::client::any_bytes;
 use slotward_config::bytes_of;
 use slotward_transfer::{Exporter, Selection};
 
-use super::{Meter, connect, interruptible, keys, report};
+use super::{Meter, connect, interruptible, keys, report, threads};
 
 /// The values of `--type`, and what `TYPE` returns for them.
 const TYPES: &[(&str, &str)] = &[
@@ -89,6 +89,7 @@ async fn export(access: &Access, options: &Options) -> anyhow::Result<()> {
     if !allow_eviction {
         exporter.forbid_eviction().await?;
     }
+    exporter.set_readers(threads()).await?;
     let total = exporter.total_keys().await.filter(|_| pattern == "*" && type_name.is_none());
     let meter = Meter::new("Exporting", total);
     if file == Path::new("-") {

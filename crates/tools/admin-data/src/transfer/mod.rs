@@ -20,10 +20,16 @@ use slotward_transfer::{Endpoint, Error, Router};
 /// Interval between progress lines if stderr is not a terminal.
 const LOG_INTERVAL: Duration = Duration::from_secs(5);
 
+/// How many threads work on a transfer. More would take too much of a master from its clients.
+fn threads() -> usize {
+    std::thread::available_parallelism().map_or(1, usize::from).min(4)
+}
+
 fn run(task: impl Future<Output = anyhow::Result<()>>) -> ExitCode {
     let execute = || {
         stop::listen_with_timeout(Duration::from_secs(3))?;
-        tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(task)
+        let mut runtime = tokio::runtime::Builder::new_multi_thread();
+        runtime.worker_threads(threads()).enable_all().build()?.block_on(task)
     };
     slotward_admin_client::output::exit_code(execute().map_err(
         |error| match error.downcast_ref() {
