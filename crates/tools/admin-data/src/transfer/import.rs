@@ -1,25 +1,18 @@
 //! `slotward import`.
 
 use std::fs::File;
-use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom};
+use std::io::{self, Seek, SeekFrom};
 use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use clap::Args;
-use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use slotward_admin_client::access::Access;
-use slotward_admin_client::stop;
-use slotward_transfer::{Error, ImportCounts, Importer, Line, LineParser};
+use slotward_transfer::{Error, ImportCounts, Importer};
 
+use super::lines::Lines;
 use super::{Meter, connect, interruptible, keys, report};
-
-/// Fits the largest string even if every byte is escaped.
-const LINE_BYTES_MAX: u64 = 4 << 30;
-/// A line that does not start with an object is rejected after this many bytes.
-const PREFIX_BYTES: u64 = 64 << 10;
 
 const UNCHANGED: &str = "nothing was imported";
 
@@ -92,7 +85,7 @@ async fn prepare(
     let totals = validate(file)?;
     file.seek(start)?;
     if !options.allow_eviction && !importer.fits_anywhere(totals.memory_bytes).await? {
-        let mut lines = Lines::new(file);
+        let mut lines = Lines::new(file)?;
         while let Some(line) = lines.next()? {
             importer.plan(line).await?;
         }
@@ -109,7 +102,7 @@ struct Totals {
 }
 
 fn validate(file: &File) -> anyhow::Result<Totals> {
-    let mut lines = Lines::new(file);
+    let mut lines = Lines::new(file)?;
     let mut meter = Meter::new("Validating", None);
     let mut totals = Totals::default();
     while let Some(line) = lines.next()? {
@@ -121,7 +114,7 @@ fn validate(file: &File) -> anyhow::Result<Totals> {
 }
 
 async fn write(file: &File, importer: &mut Importer, total: Option<u64>) -> anyhow::Result<()> {
-    let mut lines = Lines::new(file);
+    let mut lines = Lines::new(file)?;
     let mut meter = Meter::new("Importing", total);
     let mut count = 0;
     let end = loop {
@@ -169,66 +162,5 @@ fn summarize(counts: ImportCounts) {
         report(
             "Evictions during the import could not be checked: that needs the permission +info.",
         );
-    }
-}
-
-struct Lines<'f> {
-    input: BufReader<InterruptibleFile<'f>>,
-    parser: LineParser,
-    number: u64,
-}
-
-impl Lines<'_> {
-    fn new(file: &File) -> Lines<'_> {
-        Lines {
-            input: BufReader::with_capacity(1 << 16, InterruptibleFile(file)),
-            parser: LineParser::default(),
-            number: 0,
-        }
-    }
-
-    fn check_end(&self) -> anyhow::Result<()> {
-        // An export that fails at its start prints nothing.
-        ensure!(self.number > 0, "the input is empty: check the command that has written it");
-        ensure!(
-            self.parser.unfinished_exports() <= 0,
-            "the export lacks its last line, so it has failed or was cut off: export the keys again. \
-             To import this part anyway, remove its first line"
-        );
-        Ok(())
-    }
-
-    fn next(&mut self) -> anyhow::Result<Option<Line>> {
-        loop {
-            let mut text = Vec::new();
-            if self.input.by_ref().take(PREFIX_BYTES).read_until(b'\n', &mut text)? == 0 {
-                return self.check_end().map(|()| None);
-            }
-            self.number += 1;
-            let start = slotward_config::strip_bom(&text).unwrap_or(&text).trim_ascii_start();
-            if !text.ends_with(b"\n") && matches!(start.first(), None | Some(b'{')) {
-                let bytes =
-                    self.input.by_ref().take(LINE_BYTES_MAX).read_until(b'\n', &mut text)?;
-                ensure!((bytes as u64) < LINE_BYTES_MAX, "line {} exceeds 4 GiB", self.number);
-            }
-            if let Some(line) = self.parser.parse(self.number, &text)? {
-                return Ok(Some(line));
-            }
-        }
-    }
-}
-
-/// Fails after `SIGINT` or `SIGTERM`, even while it waits for a pipe.
-struct InterruptibleFile<'f>(&'f File);
-
-impl Read for InterruptibleFile<'_> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let interval = Timespec::try_from(Duration::from_millis(100)).map_err(io::Error::other)?;
-        loop {
-            stop::check().map_err(io::Error::other)?;
-            if poll(&mut [PollFd::new(self.0, PollFlags::IN)], Some(&interval))? > 0 {
-                return self.0.read(buffer);
-            }
-        }
     }
 }

@@ -2,6 +2,7 @@
 
 pub mod export;
 pub mod import;
+mod lines;
 pub mod sweep;
 
 use std::io::{IsTerminal, Write};
