@@ -194,5 +194,5 @@ fn try_restore(plan: &Plan<'_>, options: &Options) -> anyhow::Result<()> {
     let mut scratch = Scratch::temporary(options.scratch.as_deref())?;
     let dataset = Dataset::fetch(plan, &mut scratch, &options.modules)?;
     definitions.verify(&dataset, &scratch)?;
-    dataset.scan("verifying", |_, _| Ok(())).map(drop)
+    dataset.scan_in_parallel("verifying", |_, _| Ok(())).map(drop)
 }

@@ -7,6 +7,7 @@ use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
+use parking_lot::Mutex;
 use slotward_admin_client::access::{Access, Topology};
 use slotward_admin_client::client::{Client, ClientError, has_code};
 use slotward_admin_client::output::{report, warn};
@@ -88,7 +89,22 @@ impl<'a> Cluster<'a> {
     }
 
     pub(super) fn owner(&self, key: &[u8]) -> usize {
-        self.owners.shard_of(slot_of(key)).expect("the topology covers every slot")
+        owner(&self.owners, key)
+    }
+
+    /// Passes each key of the data set to its master, with that master's index. Masters work in
+    /// parallel, but each has one connection, whose replies tell that it has every key.
+    pub(super) fn scan(
+        &mut self,
+        dataset: &Dataset,
+        label: &str,
+        visit: impl Fn(usize, &mut Master, u16, &Entry) -> anyhow::Result<()> + Sync,
+    ) -> anyhow::Result<u64> {
+        let masters: Vec<_> = self.masters.iter_mut().map(Mutex::new).collect();
+        dataset.scan_in_parallel(label, |db, entry| {
+            let index = owner(&self.owners, &entry.key);
+            visit(index, &mut masters[index].lock(), db, entry)
+        })
     }
 
     /// Writes everything and waits until it is on disk. Returns a summary.
@@ -157,10 +173,8 @@ impl<'a> Cluster<'a> {
         definitions: &mut Definitions,
         options: &TargetOptions,
     ) -> anyhow::Result<u64> {
-        let keys = dataset.scan("restoring", |db, entry| {
-            let owner = self.owner(&entry.key);
-            self.masters[owner].restore_key(db, entry)
-        })?;
+        let keys =
+            self.scan(dataset, "restoring", |_, master, db, entry| master.restore_key(db, entry))?;
         for master in &mut self.masters {
             let evicted = master.finish()?;
             let what = format!("{evicted} keys that {} has evicted", master.address);
@@ -299,6 +313,10 @@ impl<'a> Cluster<'a> {
         }
         Ok(())
     }
+}
+
+fn owner(owners: &SlotOwners, key: &[u8]) -> usize {
+    owners.shard_of(slot_of(key)).expect("the topology covers every slot")
 }
 
 /// Runs a command that may need a sentinel quorum, retrying transient errors.

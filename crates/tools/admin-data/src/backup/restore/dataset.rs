@@ -1,13 +1,13 @@
 //! The data set at the restore point, as local snapshots.
 
-use std::cell::Cell;
-use std::collections::BTreeSet;
 use std::fs;
 use std::io::{self, BufWriter, Read, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 
 use anyhow::{Context, bail, ensure};
+use indicatif::ProgressBar;
 use slotward_admin_client::stop;
 use slotward_encryption::KeyStore;
 use slotward_keyspace::EncodingLimits;
@@ -16,7 +16,7 @@ use slotward_rdb::{Entry, Event, ModuleData, ReadLimits, Reader};
 use slotward_replication::StreamParser;
 use slotward_resp::encode_command;
 use slotward_topology::SlotRanges;
-use slotward_types::{ModuleTypes, ReplOffset, slot_of};
+use slotward_types::{ModuleTypes, ReplOffset};
 
 use super::engine::ScratchNode;
 use super::plan::{Extent, Plan};
@@ -32,13 +32,13 @@ const BASE_FILE: &str = "appendonly.aof.1.base.rdb";
 const INCR_FILE: &str = "appendonly.aof.1.incr.aof";
 
 pub(crate) struct Dataset {
-    sources: Vec<(SlotSource, PathBuf)>,
-    store: Arc<KeyStore>,
+    pub(super) sources: Vec<(SlotSource, PathBuf)>,
+    pub(super) store: Arc<KeyStore>,
     /// A restore passes on the values of modules. A migration refuses them, because it could not follow
     /// their commands.
-    module_types: ModuleTypes,
+    pub(super) module_types: ModuleTypes,
     /// Keys that the last scan found in slots which their shard did not serve.
-    pub(super) unserved: Cell<u64>,
+    pub(super) unserved: AtomicU64,
 }
 
 impl Dataset {
@@ -54,7 +54,7 @@ impl Dataset {
             sources: snapshots.into_iter().enumerate().map(source).collect(),
             module_types: ModuleTypes::NONE,
             store: Arc::clone(scratch.store()),
-            unserved: Cell::new(0),
+            unserved: AtomicU64::new(0),
         }
     }
 
@@ -79,83 +79,43 @@ impl Dataset {
             sources,
             module_types: ModuleTypes::OPAQUE,
             store: Arc::clone(scratch.store()),
-            unserved: Cell::new(0),
+            unserved: AtomicU64::new(0),
         })
     }
 
     /// Returns the indexes and dictionaries, which are identical on every shard.
     pub(crate) fn module_data(&self) -> anyhow::Result<Vec<ModuleData>> {
         self.sources.first().map_or(Ok(Vec::new()), |(_, path)| {
-            read_snapshot(&self.store, path, "reading", self.module_types, |_, _| Ok(()))
+            read_module_data(&self.store, path, self.module_types)
         })
     }
+}
 
-    /// Calls `visit` once for each key that has not expired, with its database. Returns their number.
-    pub(crate) fn scan(
-        &self,
-        label: &str,
-        mut visit: impl FnMut(u16, &Entry) -> anyhow::Result<()>,
-    ) -> anyhow::Result<u64> {
-        let now = jiff::Timestamp::now().as_millisecond();
-        let mut count = 0;
-        let mut visit = |db, entry: &Entry| {
-            if entry.expires_at.is_some_and(|at| at.0 <= now) {
-                return Ok(());
-            }
-            count += 1;
-            visit(db, entry)
-        };
-        self.unserved.set(0);
-        let importers = || self.sources.iter().filter(|(part, _)| !part.importing.is_empty());
-        let mut imported = BTreeSet::new();
-        for (part, path) in importers() {
-            read_snapshot(&self.store, path, label, self.module_types, |db, entry| {
-                imported.extend(
-                    part.importing.contains(slot_of(&entry.key)).then_some((db, entry.key)),
-                );
-                Ok(())
-            })?;
-        }
-        for (part, path) in &self.sources {
-            read_snapshot(
-                &self.store,
-                path,
-                &format!("{label} shard {}", part.shard + 1),
-                self.module_types,
-                |db, entry| {
-                    if part.owned.contains(slot_of(&entry.key)) {
-                        visit(db, &entry)?;
-                        imported.remove(&(db, entry.key));
-                    } else if part.end.is_none() && !part.importing.contains(slot_of(&entry.key)) {
-                        self.unserved.update(|count| count + 1);
-                    }
-                    Ok(())
-                },
-            )?;
-        }
-        let has_imported = !imported.is_empty();
-        for (part, path) in importers().filter(|_| has_imported) {
-            read_snapshot(&self.store, path, label, self.module_types, |db, entry| {
-                let is_restored = part.importing.contains(slot_of(&entry.key))
-                    && imported.remove(&(db, entry.key.clone()));
-                if is_restored { visit(db, &entry) } else { Ok(()) }
-            })?;
-        }
-        Ok(count)
-    }
+/// Returns a snapshot's indexes and dictionaries.
+pub(super) fn read_module_data(
+    store: &Arc<KeyStore>,
+    path: &Path,
+    module_types: ModuleTypes,
+) -> anyhow::Result<Vec<ModuleData>> {
+    let bar = progress_bar("reading".to_owned(), file_bytes(path));
+    read_snapshot(store, path, &bar, module_types, |_, _| Ok(()))
+}
+
+/// For a progress bar. Reading the file reports any error.
+pub(super) fn file_bytes(path: &Path) -> u64 {
+    fs::metadata(path).map_or(0, |metadata| metadata.len())
 }
 
 /// Calls `visit` for each key, and returns the indexes and dictionaries.
 pub(super) fn read_snapshot(
     store: &Arc<KeyStore>,
     path: &Path,
-    label: &str,
+    bar: &ProgressBar,
     module_types: ModuleTypes,
     mut visit: impl FnMut(u16, Entry) -> anyhow::Result<()>,
 ) -> anyhow::Result<Vec<ModuleData>> {
     let file =
         store.open_complete(path).with_context(|| format!("cannot read {}", path.display()))?;
-    let bar = progress_bar(label.to_owned(), file.len()?);
     let limits = EncodingLimits { module_types, ..EncodingLimits::default() };
     let mut reader = Reader::new(bar.wrap_read(file), &limits, ReadLimits::NONE);
     let mut db = 0;

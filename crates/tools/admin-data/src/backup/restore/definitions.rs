@@ -6,7 +6,7 @@ use anyhow::{Context, bail};
 use slotward_rdb::{ModuleData, ReadLimits, restore_functions};
 use slotward_types::ModuleTypes;
 
-use super::dataset::{Dataset, read_snapshot};
+use super::dataset::{Dataset, read_module_data};
 use super::engine::ScratchNode;
 use super::plan::Plan;
 use super::scratch::Scratch;
@@ -132,13 +132,7 @@ impl Definitions {
                 .call_bytes(&words)
                 .with_context(|| format!("user {} is invalid", name.escape_ascii()))?;
         }
-        self.module_data = read_snapshot(
-            scratch.store(),
-            &engine.save()?,
-            "reading",
-            ModuleTypes::NONE,
-            |_, _| Ok(()),
-        )?;
+        self.module_data = read_module_data(scratch.store(), &engine.save()?, ModuleTypes::NONE)?;
         Ok(())
     }
 

@@ -9,9 +9,11 @@ mod engine;
 mod folders;
 mod plan;
 pub(crate) mod preflight;
+mod scan;
 mod scratch;
 
 use std::path::PathBuf;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
@@ -218,12 +220,12 @@ pub(crate) fn run(access: &Access, options: &Options) -> anyhow::Result<()> {
             format!("the restore is incomplete; continue with --resume --name {name}{time}, or remove {files}")
         })?
     } else if options.dry_run {
-        dataset.scan("verifying", |_, _| Ok(())).map(|_| None)?
+        dataset.scan_in_parallel("verifying", |_, _| Ok(())).map(|_| None)?
     } else {
         Some(folders::write_snapshots(&options.folders, &dataset, &definitions)?)
     };
     scratch.finish();
-    if let count @ 1.. = dataset.unserved.get() {
+    if let count @ 1.. = dataset.unserved.load(Ordering::Relaxed) {
         definitions.omitted.push(format!("{count} keys on masters that did not serve their slots (copies or remains of a slot move)"));
     }
     report(

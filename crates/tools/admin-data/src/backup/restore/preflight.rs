@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 
 use anyhow::{Context, bail, ensure};
+use parking_lot::Mutex;
 use slotward_admin_client::client::{Client, ClientError};
 use slotward_keyspace::ValueRef;
 use slotward_rdb::{Entry, PIECE_BYTES, dump_for, split};
@@ -120,16 +121,15 @@ pub(crate) fn check(
         check_commands(&mut cluster.masters[index], definitions, options)?;
         let key = unused_key(cluster, index, b"");
         may_write_any_key &= check_key(&mut cluster.masters[index].client, &key).is_ok();
-        per_master.push(MasterStats::default());
+        per_master.push(Mutex::new(MasterStats::default()));
     }
-    dataset.scan("verifying", |db, entry| {
-        let index = cluster.owner(&entry.key);
-        let master = &mut cluster.masters[index];
+    cluster.scan(dataset, "verifying", |index, master, db, entry| {
         let is_whole = !master.gets_pieces(entry)?;
         let payload = is_whole.then(|| dump_for(master.dialect, &entry.value.as_ref()));
-        per_master[index].add(db, entry, payload);
+        per_master[index].lock().add(db, entry, payload);
         if may_write_any_key { Ok(()) } else { check_key(&mut master.client, &entry.key) }
     })?;
+    let per_master: Vec<_> = per_master.into_iter().map(Mutex::into_inner).collect();
     let mut memory = Vec::new();
     for (index, stats) in per_master.iter().enumerate() {
         check_limits(&mut cluster.masters[index], stats)?;
