@@ -2,10 +2,12 @@
 
 A figure is the CPU time of all server processes together. The cluster has three masters and three replicas, and with
 Slotward three sentinels. The applications use a master and a replica, both with an AOF. Figures are medians of
-interleaved rounds, and a ratio below 1 means that Slotward needs less than the better peer.
+interleaved rounds, and a ratio below 1 means that Slotward needs less than the better peer. Thread switches stand beside
+the time, because their price differs between machines.
 """
 
 import argparse
+import re
 import statistics
 import subprocess
 import sys
@@ -13,7 +15,7 @@ import tempfile
 import time
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from functools import partial
 from pathlib import Path
 
@@ -34,8 +36,8 @@ APPLICATIONS = [
     ("Django request with a session", "django", 3000, 1),
 ]
 
-# A row and its microseconds per operation.
-Figure = tuple[str, float]
+# A row, and its microseconds and thread switches per operation.
+Figure = tuple[str, tuple[float, float]]
 
 
 def start(name: str, cleanup: ExitStack, *options: object) -> harness.Process:
@@ -74,10 +76,23 @@ def start_cluster(name: str, cleanup: ExitStack) -> list[harness.Process]:
     return nodes + sentinels
 
 
-def cost(processes: Sequence[harness.Process], operations: int, *command: object) -> float:
-    before = sum(cpu_us(process.pid) for process in processes)
+def switches(process: harness.Process) -> int:
+    """Those of its present threads, voluntary or not."""
+    total = 0
+    for status in Path(f"/proc/{process.pid}/task").glob("*/status"):
+        with suppress(OSError):
+            total += sum(map(int, re.findall(r"ctxt_switches:\s+(\d+)", status.read_text())))
+    return total
+
+
+def cost(processes: Sequence[harness.Process], operations: int, *command: object) -> tuple[float, float]:
+    def totals() -> tuple[float, int]:
+        return sum(cpu_us(process.pid) for process in processes), sum(map(switches, processes))
+
+    before = totals()
     subprocess.run([*map(str, command)], check=True, stdout=subprocess.DEVNULL, timeout=180)
-    return (sum(cpu_us(process.pid) for process in processes) - before) / operations
+    after = totals()
+    return (after[0] - before[0]) / operations, (after[1] - before[1]) / operations
 
 
 def measure_cluster(name: str) -> Iterator[Figure]:
@@ -100,15 +115,17 @@ def measure_application(row: str, application: str, count: int, workers: int, na
 
 
 def report(measure: Callable[[str], Iterator[Figure]], rounds: int) -> None:
-    figures: dict[str, dict[str, list[float]]] = defaultdict(lambda: defaultdict(list))
+    figures: dict[str, dict[str, list[tuple[float, float]]]] = defaultdict(lambda: defaultdict(list))
     for _ in range(rounds):
         for name in SERVERS:
-            for row, micros in measure(name):
-                figures[row][name].append(micros)
+            for row, figure in measure(name):
+                figures[row][name].append(figure)
     for row, by_server in figures.items():
-        ours, *peers = (statistics.median(by_server[name]) for name in SERVERS)
+        (ours, *peers), switched = ([statistics.median(figure[at] for figure in by_server[name]) for name in SERVERS]
+                                    for at in (0, 1))
+        counts = ", ".join(f"{count:.2f}" for count in switched)
         cells = " | ".join(f"{micros:.1f}" for micros in (ours, *peers))
-        print(f"| {row} | {cells} | {ours / min(peers):.2f} |", flush=True)
+        print(f"| {row} | {cells} | {ours / min(peers):.2f} | {counts} |", flush=True)
 
 
 def main() -> None:
@@ -124,8 +141,8 @@ def main() -> None:
     if "redis-8.8" not in harness.peers():
         sys.exit("bench: Redis 8.8 is missing: install micromamba, then run `make test-tools`")
     print(f"Microseconds of CPU time. Medians of {options.rounds} rounds.\n")
-    print(f"| Deployment | {' | '.join(SERVERS.values())} | Ratio |")
-    print("|---|--:|--:|--:|--:|")
+    print(f"| Deployment | {' | '.join(SERVERS.values())} | Ratio | Thread switches of each |")
+    print("|---|--:|--:|--:|--:|--:|")
     for name in selected:
         report(deployments[name], options.rounds)
 
