@@ -36,7 +36,7 @@ use slotward_topology::ShardId;
 use slotward_types::{Epoch, Slot, slot_of};
 
 use crate::parts::{self, LateFields};
-use scan::{Helpers, Scan, Scanner};
+use scan::{DELAYED_STEP_ENTRIES, Helpers, STEP_ENTRIES, Scan, Scanner};
 use set_aside::SetAside;
 
 pub use save::{
@@ -350,7 +350,7 @@ impl Snapshot {
                 self.write_remaining(db, entry, &mut yielder, &mut emit)
             })
         })?;
-        self.progress.keys.store(self.sink.writer.lock().entries(), Ordering::Relaxed);
+        self.update_key_count();
         let last_chunk = self.sink.writer.lock().finish();
         emit(last_chunk)?;
         progress.size.on_complete();
@@ -368,36 +368,24 @@ impl Snapshot {
         loop {
             let delay_us = self.node.live.load().settings.rdb_key_save_delay;
             helpers.adjust(delay_us > 0);
-            let is_done = if scanner.step(delay_us > 0) {
+            let entries = if delay_us > 0 { DELAYED_STEP_ENTRIES } else { STEP_ENTRIES };
+            let is_done = if scanner.step(entries) {
                 self.sink.writer.lock().append(&mut scanner.scanned);
                 false
             } else {
                 helpers.wait()
             };
-            helpers.sections().for_each(|mut section| self.sink.writer.lock().append(&mut section));
-            self.node.persistence.pressure.record_progress();
-            // The newest comes first, since a writer may be waiting for it.
-            while let Some((entry, _pending)) = self.sink.next_large() {
-                // The writer cannot report that a module has failed to save a value.
-                if let Frozen::Lent(value) = &entry.value
-                    && let ValueRef::Module(value) = value.get()
-                {
-                    value.object.save().map_err(io::Error::other)?;
-                }
-                let mut read = self.progress.size.begin_large(entry.bytes);
-                self.sink.writer.lock().large_entry(entry, |chunk| {
-                    read.on_piece(chunk.len());
-                    set_aside.relieve(&self.sink)?;
-                    emit(chunk)
-                })?;
+            self.write_pending(set_aside, &mut yielder, emit)?;
+            let own_keys = self.update_key_count();
+            // One at a time, because the queues behind `emit` count chunks, not bytes.
+            for mut section in helpers.sections() {
+                self.sink.writer.lock().append(&mut section);
+                self.write_pending(set_aside, &mut yielder, emit)?;
+                self.update_key_count();
             }
-            set_aside.append_next(&mut self.sink.writer.lock())?;
-            self.emit_chunks(&mut yielder, emit)?;
             yielder.after_walk(scanner.last_step);
-            let keys = self.sink.writer.lock().entries();
-            let added = keys - self.progress.keys.swap(keys, Ordering::Relaxed);
             if delay_us > 0 {
-                self.sleep_save_delay(Duration::from_micros(delay_us as u64 * added));
+                self.sleep_save_delay(Duration::from_micros(delay_us as u64 * own_keys));
             }
             if self.progress.is_stopped() {
                 return Err(cancelled());
@@ -406,6 +394,39 @@ impl Snapshot {
                 return Ok(());
             }
         }
+    }
+
+    /// Writes the large entries and the writers' buffers, and emits the full chunks.
+    fn write_pending(
+        &self,
+        set_aside: &mut SetAside,
+        yielder: &mut Yielder,
+        emit: &mut (dyn FnMut(Vec<u8>) -> io::Result<()> + Send),
+    ) -> io::Result<()> {
+        self.node.persistence.pressure.record_progress();
+        // The newest comes first, since a writer may be waiting for it.
+        while let Some((entry, _pending)) = self.sink.next_large() {
+            // The writer cannot report that a module has failed to save a value.
+            if let Frozen::Lent(value) = &entry.value
+                && let ValueRef::Module(value) = value.get()
+            {
+                value.object.save().map_err(io::Error::other)?;
+            }
+            let mut read = self.progress.size.begin_large(entry.bytes);
+            self.sink.writer.lock().large_entry(entry, |chunk| {
+                read.on_piece(chunk.len());
+                set_aside.relieve(&self.sink)?;
+                emit(chunk)
+            })?;
+        }
+        set_aside.append_next(&mut self.sink.writer.lock())?;
+        self.emit_chunks(yielder, emit)
+    }
+
+    /// Publishes the number of keys written. Returns by how much it has grown.
+    fn update_key_count(&self) -> u64 {
+        let keys = self.sink.writer.lock().entries();
+        keys - self.progress.keys.swap(keys, Ordering::Relaxed)
     }
 
     /// Writes an entry that the scan has left, so a loader receives the others first.
@@ -417,7 +438,7 @@ impl Snapshot {
         emit: &mut dyn FnMut(Vec<u8>) -> io::Result<()>,
     ) -> io::Result<()> {
         self.sink.writer.lock().entry(db, entry);
-        self.progress.keys.store(self.sink.writer.lock().entries(), Ordering::Relaxed);
+        self.update_key_count();
         self.progress.size.on_read(SnapshotSize::of_entry(entry));
         let delay_us = self.node.live.load().settings.rdb_key_save_delay;
         if delay_us > 0 {

@@ -22,9 +22,11 @@ use slotward_types::Slot;
 use super::Sink;
 
 /// Entries scanned between barrier checks. Takes a fraction of a millisecond.
-const STEP_ENTRIES: usize = 128;
+pub(super) const STEP_ENTRIES: usize = 128;
 /// The same when `rdb-key-save-delay` is set.
-const DELAYED_STEP_ENTRIES: usize = 8;
+pub(super) const DELAYED_STEP_ENTRIES: usize = 8;
+/// The same for a helper, which holds up to three steps in memory. One can take 16 KiB per entry.
+const HELPER_STEP_ENTRIES: usize = 64;
 /// More would only wait for the disk or the network.
 const HELPERS_MAX: usize = 7;
 /// One helper starts per this much data, so that its buffers stay within the memory plan.
@@ -32,7 +34,7 @@ const DATA_BYTES_PER_HELPER: u64 = 64 << 20;
 const SLOTS_PER_BLOCK: usize = 32;
 /// A helper hands over its entries at this size, or after this many steps.
 const SECTION_BYTES: usize = 128 << 10;
-const SECTION_STEPS_MAX: usize = 64;
+const SECTION_STEPS_MAX: usize = 128;
 /// How often the idle cores are counted. The kernel charges CPU time only every few milliseconds.
 const MEASURE_INTERVAL: Duration = Duration::from_millis(40);
 /// The longest that a thread waits before it looks for work again.
@@ -97,7 +99,10 @@ impl<'s> Scan<'s> {
             for _ in 0..SECTION_STEPS_MAX {
                 // Writers wait for a frozen value, so no more are frozen than the snapshot's thread
                 // is about to write. That thread takes no section meanwhile, which stops this one.
-                if section.len() >= SECTION_BYTES || self.sink.has_large() || !scanner.step(false) {
+                if section.len() >= SECTION_BYTES
+                    || self.sink.has_large()
+                    || !scanner.step(HELPER_STEP_ENTRIES)
+                {
                     break;
                 }
                 section.append(&mut scanner.scanned);
@@ -131,8 +136,8 @@ impl<'s> Scanner<'s> {
         Scanner { scan, participant, block: None, scanned, last_step: WalkStep::More }
     }
 
-    /// Scans a few entries. Returns `false` if there is no block to take.
-    pub(super) fn step(&mut self, is_delayed: bool) -> bool {
+    /// Scans about this many entries. Returns `false` if there is no block to take.
+    pub(super) fn step(&mut self, entries: usize) -> bool {
         let Scan { node, id, sink, blocks, .. } = self.scan;
         let Some(mut block) = self.block.take().or_else(|| blocks.lock().pop()) else {
             return false;
@@ -140,7 +145,6 @@ impl<'s> Scanner<'s> {
         let scanned = RefCell::new(&mut self.scanned);
         let output: WalkOutput<'_> =
             &|db, entries| sink.encode(&mut scanned.borrow_mut(), db, entries);
-        let entries = if is_delayed { DELAYED_STEP_ENTRIES } else { STEP_ENTRIES };
         // The walk locks slots, which requires a guard. It is held for one step only, so that a
         // barrier action does not wait for the whole snapshot.
         let _barrier_guard = self.participant.enter();
@@ -162,7 +166,7 @@ pub(super) struct Helpers<'s> {
 
 impl<'s> Helpers<'s> {
     pub(super) fn start(scan: &'s Scan<'s>, scope: &'s Scope<'s, '_>) -> Helpers<'s> {
-        let (sender, sections) = mpsc::sync_channel(2 * scan.helper_count);
+        let (sender, sections) = mpsc::sync_channel(scan.helper_count);
         for rank in 0..scan.helper_count {
             let sender = sender.clone();
             let thread = std::thread::Builder::new().name("snapshot-scan".into());
