@@ -249,6 +249,19 @@ def test_idle_shard_does_not_time_out(start_node):
     assert importing.returncode == 0
 
 
+def test_a_reader_that_waits_for_its_turn_does_not_time_out(start_node):
+    node = start_node("--enable-debug-command", "yes", "--timeout", 2)
+    node.call("DEBUG", "POPULATE", 6000, "key", 500)
+    with start(node, "export", stdout=subprocess.PIPE) as exporting:
+        exported = ""
+        # A page takes 1.7 s, so a reader's turn comes only after the timeout.
+        for _ in range(35):
+            exported += "".join(exporting.stdout.readline() for _ in range(60))
+            time.sleep(0.1)
+        exported += exporting.stdout.read()
+    assert exporting.returncode == 0 and len(names(exported)) == 6000
+
+
 def peak_mib(process):
     """The rusage of a child would include the memory of this process before the exec."""
     peak = 0

@@ -162,7 +162,11 @@ impl<C: Connector> Deployment<C> {
         C::as_reply(&error).map(|text| Some(Value::Error(text))).ok_or(error)
     }
 
-    async fn ping_idle_masters(&mut self) -> Result<(), C::Error> {
+    /// Applies [`Policy::keepalive`](crate::Policy::keepalive), as sending requests does.
+    ///
+    /// # Errors
+    /// If a connection has broken.
+    pub async fn ping_idle_masters(&mut self) -> Result<(), C::Error> {
         let Some(interval) = self.policy.keepalive else { return Ok(()) };
         for address in self.topology.masters() {
             if self.connections.get(&address).is_some_and(|it| it.used_at.elapsed() >= interval) {

@@ -8,19 +8,24 @@ use serde::Serialize;
 use slotward_deployment::discovery::lookup;
 use slotward_resp::Value;
 use slotward_resp::info::{field, fields};
+use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
+use tokio::time::timeout;
 
 use crate::Error;
 use crate::frame::{HEADER, TRAILER};
 use crate::import::evicted_keys;
 use crate::memory::NodeMemory;
 use crate::reader::{CHUNK_BYTES, Chunk, Reader};
-use crate::router::Router;
+use crate::router::{KEEPALIVE_INTERVAL, Router};
 use crate::scan::{Scan, Selection};
 
 /// The chunk size for a nearly full cache, which evicts keys for the buffers that a pipeline makes it
 /// keep.
 const FULL_CACHE_CHUNK_BYTES: usize = 16 << 10;
+
+/// The memory that one reader's pipelines may take on a master.
+const READER_BYTES: u64 = 4 * CHUNK_BYTES as u64;
 
 /// The progress of an export.
 #[derive(Debug, Clone, Copy, Default, Serialize)]
@@ -38,8 +43,8 @@ pub struct Exporter {
     scan: Scan,
     /// Before the first chunk and after the last, this has all readers.
     idle: Vec<Reader>,
-    /// Oldest first. A task ends by itself after one chunk.
-    running: VecDeque<JoinHandle<Result<(Reader, Chunk), Error>>>,
+    /// Oldest first.
+    running: VecDeque<RunningReader>,
     /// Compaction rules come last, because they need both of their keys.
     rule_lines: String,
     /// The header, until the first chunk takes it.
@@ -49,6 +54,33 @@ pub struct Exporter {
     counts: ExportCounts,
 }
 
+/// A task that reads one chunk, and then keeps its connections alive until its turn comes.
+struct RunningReader {
+    task: JoinHandle<Result<(Reader, Chunk), Error>>,
+    /// Dropping it ends the wait.
+    waiting: oneshot::Sender<()>,
+}
+
+impl RunningReader {
+    fn start(mut reader: Reader, keys: Vec<Vec<u8>>) -> RunningReader {
+        let (waiting, mut turn) = oneshot::channel();
+        let task = tokio::spawn(async move {
+            let chunk = reader.read(keys).await?;
+            while timeout(KEEPALIVE_INTERVAL, &mut turn).await.is_err() {
+                // The router remembers a broken connection, and its next use decides what that means.
+                let _broken = reader.router.deployment.ping_idle_masters().await;
+            }
+            Ok((reader, chunk))
+        });
+        RunningReader { task, waiting }
+    }
+
+    async fn finish(self) -> Result<(Reader, Chunk), Error> {
+        drop(self.waiting);
+        self.task.await.expect("a reader neither panics nor is aborted")
+    }
+}
+
 impl Exporter {
     /// Starts an export.
     ///
@@ -56,8 +88,7 @@ impl Exporter {
     /// If some keys cannot be scanned.
     pub async fn start(mut router: Router, selection: Selection) -> Result<Exporter, Error> {
         let scan = Scan::start(&mut router, selection.clone()).await?;
-        let is_full =
-            |master: &NodeMemory| master.evicts() && master.check(4 * CHUNK_BYTES as u64).is_err();
+        let is_full = |master: &NodeMemory| master.evicts() && master.check(READER_BYTES).is_err();
         let has_full_cache = router.memories().await?.iter().any(is_full);
         let evicted_at_start = evicted_keys(&mut router).await?.iter().sum();
         let mut reader = Reader::start(router, selection).await?;
@@ -86,19 +117,28 @@ impl Exporter {
         Ok(())
     }
 
-    /// Reads with this many connections to each master, unless their replies could evict keys. Call
-    /// after [`Exporter::forbid_eviction`], and before the first chunk.
+    /// Reads with up to this many connections to each master: fewer if a master lacks memory for
+    /// their replies, or refuses them. Call after [`Exporter::forbid_eviction`], and before the first
+    /// chunk.
     ///
     /// # Errors
     /// If a master is unreachable.
     pub async fn set_readers(&mut self, count: usize) -> Result<(), Error> {
-        while let [first, ..] = &self.idle[..]
-            && self.idle.len() < count
-            && first.chunk_bytes == CHUNK_BYTES
-            && !first.guards_caches
-        {
-            let (endpoint, selection) = (first.router.endpoint().clone(), first.selection.clone());
-            self.idle.push(Reader::start(Router::connect(endpoint).await?, selection).await?);
+        let has_room = |master: &NodeMemory| master.check(READER_BYTES * count as u64).is_ok();
+        if self.idle[0].guards_caches || !self.router().memories().await?.iter().all(has_room) {
+            return Ok(());
+        }
+        while self.idle.len() < count {
+            let Reader { router, selection, .. } = &self.idle[0];
+            let connect = Router::connect(router.endpoint().clone());
+            match async { Reader::start(connect.await?, selection.clone()).await }.await {
+                Ok(reader) => self.idle.push(reader),
+                // Connections are scarce, and reading the topology takes another.
+                Err(_) => {
+                    self.idle.truncate(1);
+                    break;
+                }
+            }
         }
         Ok(())
     }
@@ -148,14 +188,14 @@ impl Exporter {
         }
         self.start_readers().await?;
         let header = std::mem::take(&mut self.header);
-        let Some(task) = self.running.pop_front() else {
+        let Some(running) = self.running.pop_front() else {
             // The export is complete, so a master that has just failed is no error.
             let evicted = evicted_keys(self.router()).await.unwrap_or_default();
             self.counts.evicted = evicted.iter().sum::<u64>().saturating_sub(self.evicted_at_start);
             self.is_finished = true;
             return Ok(Some([header, &self.rule_lines, TRAILER].concat()));
         };
-        let (reader, mut chunk) = task.await.expect("a reader neither panics nor is aborted")?;
+        let (reader, mut chunk) = running.finish().await?;
         self.idle.push(reader);
         self.rule_lines += &chunk.rule_lines;
         self.counts.exported += chunk.counts.exported;
@@ -174,11 +214,8 @@ impl Exporter {
                 let Some(keys) = self.scan.next(&mut reader.router).await? else { break };
                 keys
             };
-            let mut reader = self.idle.pop().expect("it was the last");
-            self.running.push_back(tokio::spawn(async move {
-                let chunk = reader.read(keys).await?;
-                Ok((reader, chunk))
-            }));
+            let reader = self.idle.pop().expect("it was the last");
+            self.running.push_back(RunningReader::start(reader, keys));
         }
         Ok(())
     }

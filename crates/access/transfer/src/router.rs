@@ -22,7 +22,7 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(20);
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Below the shortest idle `timeout` of a server.
-const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(300);
+pub(crate) const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(300);
 
 type Link = RespClient<Wire>;
 

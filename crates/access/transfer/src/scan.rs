@@ -131,6 +131,10 @@ impl Scan {
                 router.read(&[key_command("CLUSTERSCAN", &self.cursor, &options)]).await?.remove(0)
             }
             Method::ByNode { masters, index } => {
+                // A new connection may lead to another process, where the cursor means nothing.
+                if !router.deployment.broken().is_empty() {
+                    return Err(changed_error());
+                }
                 let words = [&[&b"SCAN"[..], &self.cursor], &options[..]].concat();
                 router.call(&masters[*index].master, &words).await?
             }
@@ -163,8 +167,7 @@ impl Scan {
             Method::ByNode { masters, index } => {
                 router.refresh().await?;
                 if *masters != router.topology().shards || !router.deployment.broken().is_empty() {
-                    let why = "a master or its slots changed, so the scan may have missed keys: try again";
-                    return Err(Error::Unavailable(why.to_owned()));
+                    return Err(changed_error());
                 }
                 *index += 1;
                 self.is_finished = *index == masters.len();
@@ -175,6 +178,11 @@ impl Scan {
         }
         Ok(())
     }
+}
+
+fn changed_error() -> Error {
+    let why = "a master or its slots changed, so the scan may have missed keys: try again";
+    Error::Unavailable(why.to_owned())
 }
 
 fn moved_slots(before: &[Shard], now: &[Shard]) -> SlotRanges {
