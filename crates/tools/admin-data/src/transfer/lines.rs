@@ -6,7 +6,7 @@ use std::io::{self, BufRead, BufReader, Read};
 use std::sync::mpsc::{self, Receiver};
 use std::time::Duration;
 
-use anyhow::ensure;
+use anyhow::{anyhow, ensure};
 use rayon_core::{ThreadPool, ThreadPoolBuilder};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use slotward_admin_client::stop;
@@ -85,8 +85,12 @@ impl Lines<'_> {
                 text.truncate(start);
                 self.end = Some(Err(error));
             } else if !text[start..].ends_with(b"\n") {
-                // Either the input has ended, or the parser is going to reject this line.
-                self.end = Some(Ok(()));
+                // Either the input has ended, or only the start of a line was read. The parser says
+                // more precisely what is wrong with such a line.
+                let is_cut =
+                    text.len() - start == PREFIX_BYTES as usize && !is_object(&text[start..]);
+                let error = || anyhow!("line {} is not a JSON object", self.count);
+                self.end = Some(if is_cut { Err(error()) } else { Ok(()) });
             }
         }
         let (sender, parsed) = mpsc::channel();
@@ -109,9 +113,7 @@ impl Lines<'_> {
             return Ok(());
         }
         self.count += 1;
-        let line = &text[start..];
-        let first = slotward_config::strip_bom(line).unwrap_or(line).trim_ascii_start().first();
-        if !line.ends_with(b"\n") && matches!(first, None | Some(b'{')) {
+        if !text.ends_with(b"\n") && is_object(&text[start..]) {
             let bytes = self.input.by_ref().take(LINE_BYTES_MAX).read_until(b'\n', text)?;
             ensure!((bytes as u64) < LINE_BYTES_MAX, "line {} exceeds 4 GiB", self.count);
         }
@@ -128,6 +130,12 @@ impl Lines<'_> {
         );
         Ok(())
     }
+}
+
+/// Whether a line with this start may hold an object.
+fn is_object(start: &[u8]) -> bool {
+    let text = slotward_config::strip_bom(start).unwrap_or(start);
+    matches!(text.trim_ascii_start().first(), None | Some(b'{'))
 }
 
 /// Fails after `SIGINT` or `SIGTERM`, even while it waits for a pipe.

@@ -100,10 +100,16 @@ impl<'a> Cluster<'a> {
         label: &str,
         visit: impl Fn(usize, &mut Master, u16, &Entry) -> anyhow::Result<()> + Sync,
     ) -> anyhow::Result<u64> {
-        let masters: Vec<_> = self.masters.iter_mut().map(Mutex::new).collect();
+        let masters: Vec<_> = self.masters.iter_mut().map(Some).map(Mutex::new).collect();
         dataset.scan_in_parallel(label, |db, entry| {
             let index = owner(&self.owners, &entry.key);
-            visit(index, &mut masters[index].lock(), db, entry)
+            let mut usable = masters[index].lock();
+            // After a failure, the connection's replies no longer match its requests. The key can
+            // be left out, because that failure ends the scan.
+            let Some(master) = usable.take() else { return Ok(()) };
+            visit(index, master, db, entry)?;
+            *usable = Some(master);
+            Ok(())
         })
     }
 
