@@ -2,8 +2,8 @@
 
 A figure is the CPU time of all server processes together. The cluster has three masters and three replicas, and with
 Slotward three sentinels. The applications use a master and a replica, both with an AOF. Figures are medians of
-interleaved rounds, and a ratio below 1 means that Slotward needs less than the better peer. Thread switches stand beside
-the time, because their price differs between machines.
+interleaved rounds, and a ratio below 1 means that Slotward needs less than the better peer. Thread switches stand
+beside the time, because their price differs between machines.
 """
 
 import argparse
