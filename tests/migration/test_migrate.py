@@ -1,6 +1,7 @@
 """`slotward migrate`: types, definitions, refusals and interruptions."""
 
 import signal
+import time
 
 import pytest
 
@@ -203,7 +204,12 @@ def test_only_a_real_way_back_lifts_the_fence_and_it_restores_the_settings(pair,
 def test_a_cutover_ends_if_its_comparison_keeps_restarting(pair, migration):
     run(pair[0], "DEBUG POPULATE 20000")
     running, client = migration(*pair, "--cutover").start(wait=False), Client(pair[0])
-    eventually(lambda: client.check("SWAPDB", 8, 9) and not running.alive(), "the end", 120)
+    # At a fixed pace, because `eventually` slows down until a whole comparison fits between two swaps.
+    deadline = time.monotonic() + 120
+    while running.alive():
+        assert time.monotonic() < deadline
+        client.check("SWAPDB", 8, 9)
+        time.sleep(0.01)
     assert "keeps restarting" in running.log and client.check("SET", "later", 1)
 
 
