@@ -2,5 +2,6 @@
 
 fn main() {
     println!("cargo::rerun-if-changed=src/api/shim.c");
-    cc::Build::new().file("src/api/shim.c").compile("slotward_module_shim");
+    println!("cargo::rerun-if-changed=src/unwind.c");
+    cc::Build::new().files(["src/api/shim.c", "src/unwind.c"]).compile("slotward_module_shim");
 }

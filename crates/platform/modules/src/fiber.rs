@@ -21,6 +21,7 @@ use crate::api::CallState;
 use crate::host::{Host, Refusal};
 use crate::lock::running;
 use crate::module::Module;
+use crate::recovery;
 
 /// As large as the main stack of Redis. Only the pages that are touched use memory.
 const STACK_BYTES: usize = 8 << 20;
@@ -70,7 +71,7 @@ impl Fiber {
         }
         let body = move |yielder: &Yielder<(), Pause>, ()| {
             with_frame(|frame| frame.yielder.set(yielder));
-            work();
+            recovery::let_panics_unwind(work);
         };
         // SAFETY: guaranteed by the caller.
         let coroutine =

@@ -10,7 +10,8 @@
 //! | A deadlock, reported by [`interrupt`] | A callback has run while another held a lock | [`end_after_deadlock`] |
 
 use std::cell::Cell;
-use std::ffi::c_int;
+use std::ffi::{c_int, c_void};
+use std::mem::ManuallyDrop;
 
 use crate::api::unsupported::on_null_call;
 use crate::fiber::{self, abandon};
@@ -85,6 +86,21 @@ extern "C" fn end_after_deadlock() -> ! {
     }
     abandon(format_args!("waited for a lock that another of its callbacks holds"));
     unreachable!("a callback was running");
+}
+
+/// Runs a module's code so that its panic unwinds its frames, in any build of ours: see `unwind.c`.
+pub(crate) fn let_panics_unwind<F: FnOnce()>(work: F) {
+    type Work = unsafe extern "C-unwind" fn(*mut c_void);
+    unsafe extern "C-unwind" {
+        fn slotward_call_below_panics(work: Work, data: *mut c_void);
+    }
+    unsafe extern "C-unwind" fn call<F: FnOnce()>(work: *mut c_void) {
+        // SAFETY: this is the closure below, which is read once and not dropped there.
+        unsafe { work.cast::<F>().read()() }
+    }
+    let mut work = ManuallyDrop::new(work);
+    // SAFETY: the C function only passes the pointer on.
+    unsafe { slotward_call_below_panics(call::<F>, (&raw mut work).cast()) }
 }
 
 /// The panic has unwound the module's frames, and so has released its locks.
