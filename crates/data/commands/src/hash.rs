@@ -472,12 +472,7 @@ fn hrandfield(call: &mut Call<'_>) -> Result<(), CmdError> {
     };
     let draw = hash.sampler();
     let pairs = match sample {
-        Sample::Distinct(count) => {
-            let to_owned = |(field, value): (Item<'_>, Item<'_>)| (field.to_vec(), value.to_vec());
-            distinct(call.random, hash.len(), count, hash.iter().map(to_owned), |random| {
-                draw(random).map(to_owned)
-            })
-        }
+        Sample::Distinct(count) => distinct(call.random, hash.len(), count, hash.iter(), draw),
         Sample::Repeating(count) => {
             let reply_len = if with_values && !nests_pairs(call.reply.protocol()) { 2 } else { 1 };
             call.reply.array(count * reply_len);
@@ -491,9 +486,7 @@ fn hrandfield(call: &mut Call<'_>) -> Result<(), CmdError> {
     };
     let reply_len = if with_values && !nests_pairs(call.reply.protocol()) { 2 } else { 1 };
     call.reply.array(pairs.len() * reply_len);
-    for (field, value) in &pairs {
-        reply_pair(call.reply, (Item::Bytes(field), Item::Bytes(value)), with_values);
-    }
+    pairs.into_iter().for_each(|pair| reply_pair(call.reply, pair, with_values));
     Ok(())
 }
 

@@ -1,7 +1,8 @@
 //! Random sampling from collections.
 
-use std::collections::BTreeSet;
+use std::hash::Hash;
 
+use hashbrown::HashSet;
 use slotward_resp::Reply;
 
 use crate::error::CmdError;
@@ -60,7 +61,7 @@ pub(crate) fn repeat(
 
 /// Samples `count` distinct elements out of `len`, in no particular order. Shuffles `all` for large
 /// samples, and otherwise calls `draw` until it has enough.
-pub(crate) fn distinct<T: Ord>(
+pub(crate) fn distinct<T: Copy + Eq + Hash>(
     random: &mut Random,
     len: usize,
     count: usize,
@@ -79,14 +80,9 @@ pub(crate) fn distinct<T: Ord>(
         drawn.truncate(count);
         return drawn;
     }
-    let mut drawn = BTreeSet::new();
-    while drawn.len() < count {
-        match draw(random.next_u64()) {
-            Some(element) => drawn.insert(element),
-            None => break,
-        };
-    }
-    drawn.into_iter().collect()
+    let mut seen = HashSet::with_capacity_and_hasher(count, foldhash::fast::RandomState::default());
+    let draws = std::iter::from_fn(|| draw(random.next_u64()));
+    draws.filter(|element| seen.insert(*element)).take(count).collect()
 }
 
 #[cfg(test)]

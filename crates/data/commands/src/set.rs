@@ -432,12 +432,9 @@ fn srandmember(call: &mut Call<'_>) -> Result<(), CmdError> {
     let draw = set.sampler();
     match sample {
         Sample::Distinct(count) => {
-            let members =
-                distinct(call.random, set.len(), count, set.iter().map(Item::to_vec), |random| {
-                    draw(random).map(Item::to_vec)
-                });
+            let members = distinct(call.random, set.len(), count, set.iter(), draw);
             call.reply.array(members.len());
-            members.iter().for_each(|member| call.reply.bulk(member));
+            members.into_iter().for_each(|member| reply_item(call.reply, member));
         }
         Sample::Repeating(count) => {
             call.reply.array(count);
