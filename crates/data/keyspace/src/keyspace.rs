@@ -158,7 +158,10 @@ impl Keyspace {
     /// Prefetches for a scan that visits slots in order and has reached `slot`.
     #[allow(unsafe_code)]
     pub fn prefetch_for_scan(&self, db: DbIndex, slot: Slot) {
-        let ahead = |distance: u64| Slot::new(u64::from(slot.get()) + distance).ok();
+        let ahead = |distance: u64| {
+            let slot = Slot::new(u64::from(slot.get()) + distance).ok()?;
+            self.slots.is_used(db, slot).then_some(slot)
+        };
         ahead(4).into_iter().for_each(|slot| self.slots.prefetch_group(slot, 0));
         if let Some(guard) = ahead(2).and_then(|slot| self.try_lock(slot))
             && let Some(table) = self.slots.table(db, guard.slot())

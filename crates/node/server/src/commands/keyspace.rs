@@ -16,6 +16,7 @@ use slotward_storage::saves;
 use slotward_types::{Slot, glob_match};
 
 use super::cluster_keys;
+use super::scan::slot_of_pattern;
 
 /// Maximum number of expired keys that a scan removes per slot, as if it had accessed them.
 pub(super) const EXPIRED_PER_SLOT: usize = 64;
@@ -156,9 +157,12 @@ fn keys<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
         let db = call.caller.db;
         let array_header = call.reply.deferred_array();
         let mut count = 0;
-        let mut next = Some(Slot::ZERO);
+        let only_slot = slot_of_pattern(pattern);
+        let mut next = only_slot.or(Some(Slot::ZERO));
         let mut slots_visited = 0;
-        while let Some(slot) = next.and_then(|from| next_visible_slot(call.node, db, from)) {
+        while let Some(slot) = next.and_then(|from| next_visible_slot(call.node, db, from))
+            && only_slot.is_none_or(|only_slot| slot == only_slot)
+        {
             call.in_slot(slot, db, |view, call| {
                 call.node.keyspace.prefetch_for_scan(db, slot);
                 let mut cursor = 0;

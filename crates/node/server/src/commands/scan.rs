@@ -217,8 +217,16 @@ fn scan<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
         let mut slot = Slot::new(slot).expect("a masked cursor is a valid slot");
         let mut position = cursor >> SLOT_BITS;
         let mut found = ScanResults::default();
+        let only_slot = scan.pattern.as_deref().and_then(slot_of_pattern);
         let cursor = loop {
-            if position == 0 {
+            if let Some(only_slot) = only_slot {
+                if slot > only_slot || call.node.hides_slot(only_slot) {
+                    break 0;
+                }
+                if slot < only_slot {
+                    (slot, position) = (only_slot, 0);
+                }
+            } else if position == 0 {
                 match skip_empty_slots(call, slot).await {
                     Some(used_slot) => slot = used_slot,
                     None => break 0,
@@ -229,7 +237,7 @@ fn scan<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
                 scan_slot(call, &scan, (slot, position), &mut found, |_| true).await;
             position = next_position.expect("every slot is readable");
             if position == 0 {
-                match next_slot(slot) {
+                match next_slot(slot).filter(|_| only_slot.is_none()) {
                     Some(next) => slot = next,
                     None => break 0,
                 }
@@ -284,7 +292,7 @@ pub(super) fn table_order(call: &NodeCall<'_>) -> u64 {
 }
 
 /// The only slot that a pattern can match, if it has a literal hash tag or no wildcards at all.
-fn slot_of_pattern(pattern: &[u8]) -> Option<Slot> {
+pub(super) fn slot_of_pattern(pattern: &[u8]) -> Option<Slot> {
     let mut tag_start = None;
     for (index, byte) in pattern.iter().enumerate() {
         match byte {
