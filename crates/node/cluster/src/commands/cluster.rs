@@ -7,6 +7,7 @@ use slotward_engine::commands::call::{
     CommandResult, Handler, HandlerFuture, NodeCall, NodeCommand,
 };
 use slotward_engine::commands::rows::{ANYTIME, container, row, text_error};
+use slotward_keyspace::Db;
 use slotward_resp::known_error;
 use slotward_topology::{SlotMap, TopologyView};
 use slotward_types::{NodeId, Slot, slot_of};
@@ -171,7 +172,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
                     "Counts the keys in a slot.",
                     &[Arg::integer("slot")],
                 ),
-                Handler::Async(countkeysinslot),
+                Handler::ImmediateOrAsync(try_countkeysinslot, countkeysinslot),
             ),
             NodeCommand::new(
                 cluster(
@@ -581,13 +582,26 @@ pub(super) fn slot(call: &NodeCall<'_>, index: usize) -> Result<Slot, CmdError> 
         .ok_or(CmdError::text("ERR Invalid or out of range slot"))
 }
 
+fn slot_to_count(call: &NodeCall<'_>) -> Result<Slot, CmdError> {
+    require_cluster_mode(call)?;
+    slot(call, 2).map_err(|_| CmdError::text("ERR Invalid slot"))
+}
+
+fn reply_key_count(view: &Db<'_>, call: &mut NodeCall<'_>, slot: Slot) -> CommandResult {
+    call.reply.integer(if call.node.hides_slot(slot) { 0 } else { view.slot_len(slot) as i64 });
+    Ok(())
+}
+
+/// The fast path, for an unlocked slot: tools ask for thousands in one pipeline.
+fn try_countkeysinslot(call: &mut NodeCall<'_>) -> Option<CommandResult> {
+    let slot = slot_to_count(call).ok()?;
+    call.try_in_slot(slot, call.caller.db, |view, call| reply_key_count(view, call, slot))
+}
+
 fn countkeysinslot<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
     Box::pin(async move {
-        require_cluster_mode(call)?;
-        let slot = slot(call, 2).map_err(|_| CmdError::text("ERR Invalid slot"))?;
-        let count = call.in_slot(slot, call.caller.db, |view, _| view.slot_len(slot)).await;
-        call.reply.integer(if call.node.hides_slot(slot) { 0 } else { count as i64 });
-        Ok(())
+        let slot = slot_to_count(call)?;
+        call.in_slot(slot, call.caller.db, |view, call| reply_key_count(view, call, slot)).await
     })
 }
 

@@ -6,7 +6,7 @@ use std::ops::RangeInclusive;
 use slotward_commands::{Arg, CmdError};
 use slotward_engine::commands::call::{HandlerFuture, NodeCall};
 use slotward_engine::commands::rows::{SLOTS_PER_TURN, text_error};
-use slotward_keyspace::{Db, DbIndex};
+use slotward_keyspace::DbIndex;
 use slotward_runtime::clock;
 use slotward_types::Slot;
 
@@ -147,17 +147,15 @@ pub(super) fn slot_stats<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
         let map = call.node.cluster.slot_map.load_full();
         let shard = map.me().and_then(|me| map.topology().shard_of(me));
         let is_ours = |slot: &Slot| shard.is_some_and(|shard| shard.slots.contains(*slot));
-        let databases = call.node.keyspace.databases();
+        let keyspace = call.node.keyspace;
+        let mut databases: Vec<_> = (0..keyspace.databases()).map(DbIndex).collect();
+        databases.retain(|db| keyspace.dbsize(*db) > 0);
         let mut rows: Vec<SlotRow> = Vec::new();
         for slot in Slot::all().filter(|slot| slot_range.contains(&slot.get()) && is_ours(slot)) {
-            let count = |view: &mut Db<'_>, _: &mut NodeCall<'_>| {
-                let in_database = |db| {
-                    view.select(DbIndex(db));
-                    view.slot_len(slot) as u64
-                };
-                (0..databases).map(in_database).sum()
-            };
-            let keys = call.in_slot(slot, DbIndex(0), count).await;
+            let mut keys = 0;
+            for db in databases.iter().filter(|db| keyspace.is_slot_used(**db, slot)) {
+                keys += call.in_slot(slot, *db, |view, _| view.slot_len(slot) as u64).await;
+            }
             let bytes = if by_memory && keys > 0 { slot_memory_bytes(call, slot).await } else { 0 };
             let [ticks, bytes_in, bytes_out] = call.node.observe.slot_costs.of(slot);
             rows.push((slot, [keys, clock::ticks_to_micros(ticks), bytes_in, bytes_out, bytes]));

@@ -153,24 +153,31 @@ impl StatValue {
     }
 }
 
-/// The number of slots sampled. The rest are extrapolated.
-const SAMPLED_SLOTS: usize = 1024;
+/// The number of slots of ordinary size that are sampled. The rest are extrapolated.
+const SAMPLED_SLOTS: usize = 16;
 
 /// Estimates a database's hash table overhead in bytes.
 fn table_bytes(call: &NodeCall<'_>, db: DbIndex) -> u64 {
     let keyspace = call.node.keyspace;
-    let slots: Vec<_> = keyspace.used_slots(db).collect();
-    let mut bytes = 0;
-    let mut slots_sampled = 0;
-    for slot in slots.iter().step_by(slots.len().div_ceil(SAMPLED_SLOTS).max(1)) {
-        let Some(guard) = keyspace.try_lock(*slot) else { continue };
-        let mut locked = Locked::from(guard);
-        let limits = &call.live.data.limits;
-        let view = Db::new(keyspace, &mut locked, db, call.now, ExpiryPolicy::Ignore, limits);
-        bytes += view.table_bytes(*slot);
-        slots_sampled += 1;
-    }
-    (bytes * slots.len()).checked_div(slots_sampled).unwrap_or(0) as u64
+    let measure = |slots: &mut dyn Iterator<Item = Slot>| {
+        let (mut bytes, mut keys) = (0, 0);
+        for guard in slots.filter_map(|slot| keyspace.try_lock(slot)) {
+            let slot = guard.slot();
+            let mut locked = Locked::from(guard);
+            let limits = &call.live.data.limits;
+            let view = Db::new(keyspace, &mut locked, db, call.now, ExpiryPolicy::Ignore, limits);
+            bytes += view.table_bytes(slot) as u64;
+            keys += view.slot_len(slot) as u64;
+        }
+        (bytes, keys)
+    };
+    // A hash tag may hold most keys, at another cost per key.
+    let heavy = keyspace.heavy_slots(call.now);
+    let (heavy_bytes, heavy_keys) = measure(&mut heavy.iter().copied());
+    let light = keyspace.used_slots(db).filter(|slot| heavy.binary_search(slot).is_err());
+    let (light_bytes, light_keys) = measure(&mut light.take(SAMPLED_SLOTS));
+    let keys_left = keyspace.dbsize(db).saturating_sub(heavy_keys);
+    heavy_bytes + (light_bytes * keys_left).checked_div(light_keys).unwrap_or(0)
 }
 
 fn stats(call: &mut NodeCall<'_>) -> CommandResult {
