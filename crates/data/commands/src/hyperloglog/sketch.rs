@@ -345,9 +345,14 @@ pub(super) fn estimate(bytes: &[u8]) -> Result<u64, Corrupt> {
 pub(super) fn estimate_registers(registers: &Registers) -> u64 {
     // Four histograms avoid store-to-load stalls when adjacent registers have the same value.
     let mut histograms = [[0u32; 64]; 4];
-    for values in registers.as_chunks::<4>().0 {
-        for (histogram, value) in histograms.iter_mut().zip(values) {
-            histogram[usize::from(*value & 63)] += 1;
+    for block in registers.as_chunks::<16>().0 {
+        // Most of a small sketch is empty.
+        if *block == [0; 16] {
+            histograms[0][0] += 16;
+            continue;
+        }
+        for (index, value) in block.iter().enumerate() {
+            histograms[index % 4][usize::from(*value & 63)] += 1;
         }
     }
     estimate_histogram(&std::array::from_fn(|value| {

@@ -56,15 +56,27 @@ impl Monitors {
 
 /// Renders a command's line, without the leading RESP type byte.
 fn format_line<'a>(micros: i64, origin: &str, args: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
+    const CHUNK_BYTES: usize = 64;
     let mut out =
         format!("{}.{:06} [{origin}]", micros / 1_000_000, micros % 1_000_000).into_bytes();
     for arg in args {
         out.extend_from_slice(b" \"");
-        arg.iter().for_each(|byte| quote(*byte, &mut out));
+        for chunk in arg.chunks(CHUNK_BYTES) {
+            // Without an early exit, the check is vectorized.
+            if chunk.iter().fold(true, |all, byte| all & is_plain(*byte)) {
+                out.extend_from_slice(chunk);
+            } else {
+                chunk.iter().for_each(|byte| quote(*byte, &mut out));
+            }
+        }
         out.push(b'"');
     }
     out.extend_from_slice(b"\r\n");
     out
+}
+
+fn is_plain(byte: u8) -> bool {
+    matches!(byte, b' '..=b'~') && !matches!(byte, b'\\' | b'"')
 }
 
 fn quote(byte: u8, out: &mut Vec<u8>) {
@@ -76,7 +88,7 @@ fn quote(byte: u8, out: &mut Vec<u8>) {
         b'\t' => out.extend(b"\\t"),
         0x07 => out.extend(b"\\a"),
         0x08 => out.extend(b"\\b"),
-        b' '..=b'~' => out.push(byte),
+        _ if is_plain(byte) => out.push(byte),
         _ => {
             let [high, low] = [byte >> 4, byte & 15].map(|digit| HEX[usize::from(digit)]);
             out.extend([b'\\', b'x', high, low]);
