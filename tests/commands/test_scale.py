@@ -103,6 +103,19 @@ def test_sort_returns_many_patterns_for_each_element(start_node):
     assert client.lrange("out", 0, 2) == ["1", "one", ""]
 
 
+def test_a_pattern_for_one_slot_visits_no_other(start_node):
+    client = start_node("--save", "").client(decode_responses=True)
+    tagged = {f"user:{{7}}:{number}" for number in range(300)}
+    client.mset(dict.fromkeys([*tagged, "{7}other", *map(str, range(20_000))], 1))
+    for pattern, expected in ("user:{7}:*", tagged), ("1234", {"1234"}), ("{none}*", set()):
+        assert set(client.keys(pattern)) == set(client.scan_iter(pattern, count=10)) == expected
+        cursor, page = client.scan(0, pattern, count=1000)
+        assert (cursor, set(page)) == (0, expected)
+        code = "return redis.call('SCAN', 0, 'MATCH', ARGV[1], 'COUNT', 1000)[2]"
+        assert set(client.eval(code, 0, pattern)) == expected
+    assert set(client.keys("*{7}*")) == {*tagged, "{7}other"}
+
+
 def test_memory_doctor_names_who_holds_memory(start_node):
     client = start_node("--save", "").client(decode_responses=True)
 
