@@ -1,5 +1,6 @@
 """`slotward export` and `slotward import`. The route matrix checks every type."""
 
+import binascii
 import concurrent.futures
 import functools
 import json
@@ -219,22 +220,36 @@ def test_a_reader_notices_a_slot_that_moves_key_by_key(start_node):
 def test_a_slot_that_moves_key_by_key_during_an_export_is_complete(start_node):
     source, target = nodes = [start_node("--cluster-enabled", "yes") for _ in range(2)]
     join(nodes)
-    # The tags "f", "b" and "a" belong to the slots 3168, 3300 and 15495. The full pipe suspends the export.
+    # The tags "f", "b" and "c" belong to the slots 3168, 3300 and 7365. The full pipe suspends the export.
     # It reads up to five pages of 1,000 keys ahead.
-    keys = [f"{{{tag}}}{n}" for tag in "fa" for n in range(8000)]
-    for node, part in ((source, keys[:8000]), (target, keys[8000:]), (source, ["{b}moves"])):
-        eventually(functools.partial(node.call, "MSET", *(word for key in part for word in (key, "x" * 200))), "writes")
+    keys = [f"{{{tag}}}{n}" for tag in "fc" for n in range(8000)]
+    for part in (keys[:8000], keys[8000:], ["{b}moves"]):
+        words = [word for key in part for word in (key, "x" * 200)]
+        eventually(functools.partial(source.call, "MSET", *words), "writes")
     with start(source, "export", stdout=subprocess.PIPE) as exporting:
         exported = exporting.stdout.readline()
         target.call("CLUSTER", "SETSLOT", 3300, "IMPORTING", source.call("CLUSTER", "MYID"))
         source.call("CLUSTER", "SETSLOT", 3300, "MIGRATING", target.call("CLUSTER", "MYID"))
         source.call("MIGRATE", HOST, target.port, "{b}moves", 0, 30000)
-        while '"{a}' not in exported[-300:]:
+        while '"{c}' not in exported[-300:]:
             exported += exporting.stdout.readline() or pytest.fail("the export has ended early")
         for node in (target, source):
             node.call("CLUSTER", "SETSLOT", 3300, "NODE", target.call("CLUSTER", "MYID"))
         exported += exporting.stdout.read()
     assert exporting.returncode == 0 and '"{b}moves"' in exported
+
+
+def test_shards_of_uneven_size_are_exported_together_and_once(start_node):
+    first, second = nodes = [start_node("--cluster-enabled", "yes") for _ in range(2)]
+    join(nodes)
+    eventually(lambda: second.call("SET", "a", 1), "writes")
+    second.call("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", 8192, 9000, "NODE", first.call("CLUSTER", "MYID"))
+    eventually(lambda: first.call("CLUSTER", "SLOTS")[0][1] == 9000, "the move")
+    assert "Imported 12,000 keys" in tool(first, "import", "-", input=strings(12_000))[1]
+    keys = [json.loads(line)["key"] for line in records(tool(first, "export", "--pattern", "k*")[0])]
+    assert sorted(keys) == sorted(f"k{n}" for n in range(12_000))
+    slots = [binascii.crc_hqx(key.encode(), 0) % 16384 for key in keys]
+    assert min(slots[:5000]) < 8192 and max(slots[:5000]) > 9000
 
 
 def test_idle_shard_does_not_time_out(start_node):

@@ -68,7 +68,8 @@ pub struct Refusal {
 pub struct Deployment<C: Connector> {
     /// Opens the connections.
     pub connector: C,
-    policy: Policy,
+    /// How requests are sent and retried.
+    pub policy: Policy,
     topology: Topology,
     owners: SlotOwners,
     /// The owners that `MOVED` has named since the topology was set.

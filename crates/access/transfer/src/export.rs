@@ -1,6 +1,7 @@
 //! Produces an export in chunks of bounded size.
 //!
-//! One scan lists the keys. Readers take its pages in turn, each on a task of its own.
+//! One scan lists the keys, a page from each shard in turn. Readers take its pages, each on a task of
+//! its own.
 
 use std::collections::VecDeque;
 

@@ -103,6 +103,8 @@ impl Importer {
     /// If a master is unreachable.
     pub async fn start(mut router: Router, replace: bool) -> Result<Importer, Error> {
         const LIMIT: &str = "proto-max-bulk-len";
+        // One broken connection then drops the others. That hides no restart, since it ends the import.
+        router.deployment.policy.is_concurrent = true;
         let limits = router.broadcast(&[b"CONFIG", b"GET", LIMIT.as_bytes()]).await?;
         let limits = limits.iter().filter_map(|reply| lookup(reply, LIMIT)?.as_str()?.parse().ok());
         let greetings = router.broadcast(&[b"HELLO", b"2"]).await?;

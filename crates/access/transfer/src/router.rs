@@ -202,6 +202,11 @@ impl Connector for TransferConnector {
         self.endpoint.log_in(address).await
     }
 
+    fn write_ahead(&mut self, link: &mut Link, commands: &[u8]) -> Result<(), Error> {
+        link.write_ahead(commands);
+        Ok(())
+    }
+
     async fn exchange(
         &mut self,
         address: &str,

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use slotward_deployment::{Shard, probe};
 use slotward_resp::{ErrorCode, Value, encode_command};
 use slotward_topology::{SlotRanges, cluster_nodes};
-use slotward_types::{Slot, glob_match};
+use slotward_types::{Slot, glob_match, slot_of};
 
 use crate::Error;
 use crate::router::{Router, checked, key_command};
@@ -44,9 +44,50 @@ impl Selection {
 
 pub(crate) struct Scan {
     selection: Selection,
-    cursor: Vec<u8>,
+    /// They take turns, and each covers other slots.
+    cursors: VecDeque<Cursor>,
     method: Method,
     is_finished: bool,
+}
+
+struct Cursor {
+    text: Vec<u8>,
+    /// The first slot of another cursor.
+    end: Option<Slot>,
+}
+
+impl Cursor {
+    fn whole() -> VecDeque<Cursor> {
+        [Cursor { text: b"0".to_vec(), end: None }].into()
+    }
+
+    /// A cursor for each master's share of the slots, so that all shards are read at once.
+    async fn for_each_shard(router: &mut Router) -> Result<VecDeque<Cursor>, Error> {
+        let share = usize::from(Slot::COUNT).div_ceil(router.masters().len().max(1));
+        let mut cursors = Cursor::whole();
+        for first in Slot::all().step_by(share).skip(1) {
+            let number = first.to_string();
+            let request = key_command("CLUSTERSCAN", b"0", &[b"SLOT", number.as_bytes()]);
+            let (text, _) = page_of(router.read(&[request]).await?.remove(0))?;
+            cursors.back_mut().expect("there is a first one").end = Some(first);
+            cursors.push_back(Cursor { text, end: None });
+        }
+        Ok(cursors)
+    }
+
+    /// Whether a key or a `CLUSTERSCAN` cursor is this one's.
+    fn covers(&self, name: &[u8]) -> bool {
+        self.end.is_none_or(|end| slot_of(name) < end)
+    }
+}
+
+/// The next cursor and the keys.
+fn page_of(reply: Value) -> Result<(Vec<u8>, Vec<Vec<u8>>), Error> {
+    let reply = checked(reply)?;
+    let Some([Value::Bulk(cursor), Value::Array(keys)]) = reply.as_array() else {
+        return Err(Error::Reply("unexpected reply to SCAN".to_owned()));
+    };
+    Ok((cursor.clone(), keys.iter().filter_map(Value::as_bytes).map(<[u8]>::to_vec).collect()))
 }
 
 enum Method {
@@ -62,14 +103,16 @@ enum Method {
 impl Scan {
     pub(crate) async fn start(router: &mut Router, selection: Selection) -> Result<Scan, Error> {
         let mut method = Method::ByNode { masters: router.topology().shards.clone(), index: 0 };
+        let mut cursors = Cursor::whole();
         if router.topology().is_cluster && matches!(selection, Selection::Matching { .. }) {
             check_slots(router).await?;
             if has_cluster_scan(router).await? {
                 method =
                     Method::BySlot { masters: router.topology().shards.clone(), again: Vec::new() };
+                cursors = Cursor::for_each_shard(router).await?;
             }
         }
-        Ok(Scan { selection, cursor: b"0".to_vec(), method, is_finished: false })
+        Ok(Scan { selection, cursors, method, is_finished: false })
     }
 
     /// Scans that together cover at least these slots. They miss keys that migrate one by one.
@@ -80,7 +123,7 @@ impl Scan {
     ) -> Result<VecDeque<Scan>, Error> {
         let scan = |method| Scan {
             selection: selection.clone(),
-            cursor: b"0".to_vec(),
+            cursors: Cursor::whole(),
             method,
             is_finished: false,
         };
@@ -126,27 +169,30 @@ impl Scan {
                 options.extend(type_name.iter().flat_map(|name| [b"TYPE", name.as_bytes()]));
             }
         }
-        let reply = checked(match &self.method {
+        let cursor = &self.cursors[0].text;
+        let (text, mut keys) = page_of(match &self.method {
             Method::BySlot { .. } | Method::Unchecked(_) => {
-                router.read(&[key_command("CLUSTERSCAN", &self.cursor, &options)]).await?.remove(0)
+                router.read(&[key_command("CLUSTERSCAN", cursor, &options)]).await?.remove(0)
             }
             Method::ByNode { masters, index } => {
                 // A new connection may lead to another process, where the cursor means nothing.
                 if !router.deployment.broken().is_empty() {
                     return Err(changed_error());
                 }
-                let words = [&[&b"SCAN"[..], &self.cursor], &options[..]].concat();
+                let words = [&[&b"SCAN"[..], cursor], &options[..]].concat();
                 router.call(&masters[*index].master, &words).await?
             }
         })?;
-        let Some([Value::Bulk(cursor), Value::Array(keys)]) = reply.as_array() else {
-            return Err(Error::Reply("unexpected reply to SCAN".to_owned()));
-        };
-        self.cursor.clone_from(cursor);
-        if cursor == b"0" {
+        let cursor = self.cursors.pop_front().expect("it was just used");
+        // A page may reach into the slots of the next cursor.
+        keys.retain(|key| cursor.covers(key));
+        if text != b"0" && cursor.covers(&text) {
+            self.cursors.push_back(Cursor { text, ..cursor });
+        } else if self.cursors.is_empty() {
+            self.cursors = Cursor::whole();
             self.on_cursor_end(router).await?;
         }
-        Ok(Some(keys.iter().filter_map(Value::as_bytes).map(<[u8]>::to_vec).collect()))
+        Ok(Some(keys))
     }
 
     async fn on_cursor_end(&mut self, router: &mut Router) -> Result<(), Error> {

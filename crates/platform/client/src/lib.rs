@@ -12,6 +12,8 @@ pub mod refusals;
 mod security;
 
 use std::io;
+use std::pin::Pin;
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use slotward_resp::{ErrorCode, ReplyDecoder, Value, encode_command};
@@ -37,6 +39,8 @@ pub struct RespClient<S> {
     stream: S,
     decoder: ReplyDecoder,
     io_timeout: Duration,
+    /// How many bytes of the next pipeline have been written.
+    written_ahead: usize,
 }
 
 impl RespClient<Wire> {
@@ -59,7 +63,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> RespClient<S> {
     /// Wraps a stream. `io_timeout` applies separately to sending a request and to receiving its
     /// reply.
     pub fn new(stream: S, io_timeout: Duration) -> RespClient<S> {
-        RespClient { stream, decoder: ReplyDecoder::new(REPLY_BYTES_MAX), io_timeout }
+        RespClient {
+            stream,
+            decoder: ReplyDecoder::new(REPLY_BYTES_MAX),
+            io_timeout,
+            written_ahead: 0,
+        }
     }
 
     /// Sets the maximum reply size, in bytes.
@@ -179,12 +188,23 @@ impl<S: AsyncRead + AsyncWrite + Unpin> RespClient<S> {
         read_value(&mut self.stream, &mut self.decoder).await
     }
 
+    /// Writes as much of the next [`RespClient::pipeline`] as needs no waiting, so that the server can
+    /// start. That call must get the same commands, and meets any error again.
+    pub fn write_ahead(&mut self, commands: &[u8]) {
+        let mut context = Context::from_waker(Waker::noop());
+        if let Poll::Ready(Ok(len)) = Pin::new(&mut self.stream).poll_write(&mut context, commands)
+        {
+            self.written_ahead = len;
+        }
+    }
+
     /// Pipelines encoded commands. Replies are read concurrently, so the pipeline may exceed the
     /// socket buffers.
     ///
     /// # Errors
     /// As [`RespClient::read`].
     pub async fn pipeline(&mut self, commands: &[u8], count: usize) -> io::Result<Vec<Value>> {
+        let commands = &commands[std::mem::take(&mut self.written_ahead)..];
         let (mut reader, mut writer) = tokio::io::split(&mut self.stream);
         let decoder = &mut self.decoder;
         let reading = async {
