@@ -11,7 +11,7 @@ ifeq ($(shell uname -m),aarch64)
 export JEMALLOC_SYS_WITH_LG_PAGE := 16
 endif
 
-.PHONY: help up down status failover check test test-all test-rest tests-only coverage fix fmt docs tidy clean build test-tools bench bench-guards bench-deployments \
+.PHONY: help up down status failover check test test-all test-rest tests-only coverage fix fmt docs tidy clean build test-tools bench bench-guards bench-deployments bench-width \
 	growth ship package test-rules monitoring test-packages test-upgrade test-clients test-modules test-tier test-s3 conformance torture \
 	fuzz asan asan-build soak scenarios drill drill-history far test-regions test-outage test-compose test-kubernetes test-image \
 	test-partitions test-checkers test-large test-lifecycle advisories
@@ -111,6 +111,10 @@ bench-guards: ship test-tools
 bench-deployments: build test-tools
 	@scripts/install.sh applications
 	$(PYTHON) -m bench deployments $(ARGS)
+
+# The first one's verdict must not keep the second from running.
+bench-width: build test-tools
+	$(PYTHON) -m bench width $(ARGS); status=$$?; $(PYTHON) -m bench bulk $(ARGS) && exit $$status
 
 bench-%: build test-tools
 	$(PYTHON) -m bench $* $(ARGS)

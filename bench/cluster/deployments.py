@@ -2,8 +2,8 @@
 
 A figure is the CPU time of all server processes together. The cluster has three masters and three replicas, and with
 Slotward three sentinels. The applications use a master and a replica, both with an AOF. Figures are medians of
-interleaved rounds, and a ratio below 1 means that Slotward needs less than the better peer. Thread switches stand
-beside the time, because their price differs between machines.
+interleaved rounds, and a ratio below 1 means that Slotward needs less than the better peer. Thread switches and
+system calls stand beside the time, because their price differs between machines.
 """
 
 import argparse
@@ -36,8 +36,10 @@ APPLICATIONS = [
     ("Django request with a session", "django", 3000, 1),
 ]
 
-# A row, and its microseconds and thread switches per operation.
-Figure = tuple[str, tuple[float, float]]
+# A row, and its microseconds, thread switches and system calls per operation.
+Figure = tuple[str, tuple[float, ...]]
+# Measures the processes while a command does a number of operations.
+Meter = Callable[..., tuple[float, ...]]
 
 
 def start(name: str, cleanup: ExitStack, *options: object) -> harness.Process:
@@ -95,35 +97,46 @@ def cost(processes: Sequence[harness.Process], operations: int, *command: object
     return (after[0] - before[0]) / operations, (after[1] - before[1]) / operations
 
 
-def measure_cluster(name: str) -> Iterator[Figure]:
+def cost_with_calls(processes: Sequence[harness.Process], operations: int, *command: object) -> tuple[float, ...]:
+    """Counting system calls slows them down, so they are counted in a second run."""
+    timed = cost(processes, operations, *command)
+    pids = ",".join(str(process.pid) for process in processes)
+    with tempfile.NamedTemporaryFile("r") as output:
+        counter = ["perf", "stat", "-x,", "-o", output.name, "-e", "raw_syscalls:sys_enter", "-p", pids, "--"]
+        cost(processes, operations, *counter, *command)
+        return *timed, int(output.read().splitlines()[-1].partition(",")[0]) / operations
+
+
+def measure_cluster(meter: Meter, name: str) -> Iterator[Figure]:
     with ExitStack() as cleanup:
         processes = start_cluster(name, cleanup)
-        yield "Cluster, idle, per millisecond", cost(processes, IDLE_SECONDS * 1000, "sleep", IDLE_SECONDS)
+        yield "Cluster, idle, per millisecond", meter(processes, IDLE_SECONDS * 1000, "sleep", IDLE_SECONDS)
         for command, depth, count in CLUSTER_LOADS:
             row = f"Cluster, {command.upper()}" + (f" in pipelines of {depth}" if depth > 1 else "")
             load = ["-t", command, "-P", depth, "-n", count, "-r", 100_000, "-d", 100, "-q"]
-            yield row, cost(processes, count, BENCHMARK, "--cluster", "-p", processes[0].port, *load)
+            yield row, meter(processes, count, BENCHMARK, "--cluster", "-p", processes[0].port, *load)
 
 
-def measure_application(row: str, application: str, count: int, workers: int, name: str) -> Iterator[Figure]:
+def measure_application(row: str, application: str, count: int, workers: int, meter: Meter,
+                        name: str) -> Iterator[Figure]:
     options = ["--appendonly", "yes", "--io-threads", workers if name == "slotward" else 1]
     with ExitStack() as cleanup:
         master = start(name, cleanup, *options)
         nodes = [master, start(name, cleanup, *options, "--replicaof", harness.HOST, master.port)]
         wait_for_replicas(nodes, 1)
-        yield row, cost(nodes, count, RUN_APPLICATION, application, master.port, count)
+        yield row, meter(nodes, count, RUN_APPLICATION, application, master.port, count)
 
 
 def report(measure: Callable[[str], Iterator[Figure]], rounds: int) -> None:
-    figures: dict[str, dict[str, list[tuple[float, float]]]] = defaultdict(lambda: defaultdict(list))
+    figures: dict[str, dict[str, list[tuple[float, ...]]]] = defaultdict(lambda: defaultdict(list))
     for _ in range(rounds):
         for name in SERVERS:
             for row, figure in measure(name):
                 figures[row][name].append(figure)
     for row, by_server in figures.items():
-        (ours, *peers), switched = ([statistics.median(figure[at] for figure in by_server[name]) for name in SERVERS]
-                                    for at in (0, 1))
-        counts = ", ".join(f"{count:.2f}" for count in switched)
+        medians = (map(statistics.median, zip(*by_server[name], strict=True)) for name in SERVERS)
+        (ours, *peers), *counters = zip(*medians, strict=True)
+        counts = " | ".join(", ".join(f"{count:.2f}" for count in counter) for counter in counters)
         cells = " | ".join(f"{micros:.1f}" for micros in (ours, *peers))
         print(f"| {row} | {cells} | {ours / min(peers):.2f} | {counts} |", flush=True)
 
@@ -131,9 +144,10 @@ def report(measure: Callable[[str], Iterator[Figure]], rounds: int) -> None:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--rounds", type=int, default=5)
+    parser.add_argument("--system-calls", action="store_true", help="also count them; needs root and perf")
     parser.add_argument("names", nargs="*", default=[""], help="run deployments whose name contains any of these")
     options = parser.parse_args()
-    deployments: dict[str, Callable[[str], Iterator[Figure]]] = {"Cluster": measure_cluster}
+    deployments: dict[str, Callable[[Meter, str], Iterator[Figure]]] = {"Cluster": measure_cluster}
     deployments |= {application[0]: partial(measure_application, *application) for application in APPLICATIONS}
     selected = [name for name in deployments if any(part.lower() in name.lower() for part in options.names)]
     if not selected:
@@ -141,10 +155,11 @@ def main() -> None:
     if "redis-8.8" not in harness.peers():
         sys.exit("bench: Redis 8.8 is missing: install micromamba, then run `make test-tools`")
     print(f"Microseconds of CPU time. Medians of {options.rounds} rounds.\n")
-    print(f"| Deployment | {' | '.join(SERVERS.values())} | Ratio | Thread switches of each |")
-    print("|---|--:|--:|--:|--:|--:|")
+    counters = ["Thread switches of each", *["System calls of each"] * options.system_calls]
+    print(f"| Deployment | {' | '.join([*SERVERS.values(), 'Ratio', *counters])} |")
+    print("|---|--:|--:|--:|--:|" + "--:|" * len(counters))
     for name in selected:
-        report(deployments[name], options.rounds)
+        report(partial(deployments[name], cost_with_calls if options.system_calls else cost), options.rounds)
 
 
 if __name__ == "__main__":

@@ -1,41 +1,33 @@
-"""CPU time of every data command on small, medium and large values, beside the better peer.
+"""CPU time of every command on small, medium and large values, and of the interfaces, beside the better peer.
 
 The rows come from the command table, so a new command is timed as soon as it has an example. The example's earlier
 commands create the keys, which then grow to a shape that `--seed` draws. A write runs once on each of many copies of
-them. Further rows time `DUMP` and `RESTORE` of each type, which snapshots and slot moves share.
+them. Further rows time `DUMP` and `RESTORE` of each type, which snapshots and slot moves share. Then come the
+commands without keys, and the interfaces: see `bench/support/interfaces.py`.
 
 A peer that refuses a command is left out. Set REDIS_STACK to compare the module types. The exit status is 1 if the
 geometric mean or a row exceeds its target.
 """
 
 import argparse
-import contextlib
 import dataclasses
-import os
 import random
 import re
 import statistics
 import sys
-import tempfile
-import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 
-from bench.support import peer
+from bench.support import interfaces
+from bench.support.pipelines import RefusedError, Server, Timing, started_servers
 from bench.support.shapes import FILLERS, SIZES, Shape, Words
-from support import command_table, harness
-from support.resp import Connection, Error, encode
+from support import command_table
+from support.resp import Error
 
 MEAN_MAX, ROW_MAX = 0.5, 1.2
 # A round has this many commands, or fewer if their keys have more elements than this in all.
 COMMANDS_MAX, ELEMENTS_MAX = 1000, 100_000
 # A read needs no copies, so it is repeated for up to this long.
 READ_ROUND_US = 10_000
-PIPELINE_DEPTH = 100
-END = b"the end of a pipeline"
-
-
-class RefusedError(Exception):
-    """A server has answered with an error, or would block."""
 
 
 @dataclasses.dataclass
@@ -46,44 +38,6 @@ class Row:
     @property
     def keys(self) -> list[bytes]:
         return list(dict.fromkeys(self.command.keys))
-
-
-class Server:
-    def __init__(self, process: harness.Process) -> None:
-        self.process = process.start()
-        self.connection = Connection(process.port, timeout=60)
-
-    def run(self, commands: Sequence[Words]) -> list[object]:
-        replies = []
-        for start in range(0, len(commands), PIPELINE_DEPTH):
-            batch = commands[start:start + PIPELINE_DEPTH]
-            self.connection.send_all(batch)
-            replies += [self.connection.read() for _ in batch]
-        return replies
-
-    def check(self, commands: Sequence[Words]) -> None:
-        if any(isinstance(reply, Error) for reply in self.run(commands)):
-            raise RefusedError
-
-    def cpu_us(self) -> float:
-        # The kernel's ID for the CPU clock of a process.
-        return time.clock_gettime(~self.process.pid << 3 | 2) * 1e6
-
-    def time(self, commands: Sequence[Words]) -> float:
-        """The CPU time per command. Replies are not parsed, so that the server never waits for room."""
-        pipelines = [b"".join(map(encode, [*commands[start:start + PIPELINE_DEPTH], ("ECHO", END)]))
-                     for start in range(0, len(commands), PIPELINE_DEPTH)]
-        before = self.cpu_us()
-        for pipeline in pipelines:
-            self.connection.send(pipeline)
-            tail = b""
-            while not tail.endswith(END + b"\r\n"):
-                received = self.connection.socket.recv(1 << 20)
-                assert received, "the server has closed the connection"
-                tail = (tail + received[-64:])[-64:]
-        # The clock of a running thread advances only at the next tick.
-        time.sleep(0.001)
-        return (self.cpu_us() - before) / len(commands)
 
 
 class Measurement:
@@ -162,20 +116,15 @@ def compare(servers: list[Server], row: Row, shape: Shape, rounds: int) -> tuple
     return [statistics.median(own) for own in zip(*times, strict=True)], ours.has_grown
 
 
-@contextlib.contextmanager
-def started_servers() -> Iterator[list[Server]]:
-    valkeys = [name for name in harness.peers() if "valkey" in name]
-    peers = [peer.command(name) for name in (harness.newest_redis(), *valkeys)]
-    peers += [[os.environ["REDIS_STACK"]]] if "REDIS_STACK" in os.environ else []
-    with tempfile.TemporaryDirectory() as folder, contextlib.ExitStack() as stack:
-        processes = [harness.node(folder, "--save", "", "--io-threads", 1)]
-        for command in peers:
-            port = harness.free_port()
-            options = ["--port", port, "--bind", harness.HOST, "--save", "", "--dir", folder]
-            processes.append(harness.Process([*command, *options], port, folder))
-        for process in processes:
-            stack.callback(process.kill)
-        yield [Server(process) for process in processes]
+def data_timings(seed: int, rounds: int, only: str) -> Iterator[Timing]:
+    with started_servers() as servers:
+        for name, row in rows():
+            for size in SIZES if re.search(only, name, re.IGNORECASE) else ():
+                shape = Shape.draw(random.Random(f"{seed} {name} {size}"), size)
+                times, has_grown = compare(servers, row, shape, rounds)
+                yield Timing(name, str(shape) if has_grown else "", times)
+                if len(times) < 2 or not has_grown:
+                    break
 
 
 def main() -> None:
@@ -185,21 +134,16 @@ def main() -> None:
     parser.add_argument("--only", default="", metavar="REGEX", help="the rows to run")
     options = parser.parse_args()
     results, untimed = [], []
-    with started_servers() as servers:
-        for name, row in rows():
-            for size in SIZES if re.search(options.only, name, re.IGNORECASE) else ():
-                shape = Shape.draw(random.Random(f"{options.seed} {name} {size}"), size)
-                times, has_grown = compare(servers, row, shape, options.rounds)
-                if len(times) < 2:
-                    untimed.append(name)
-                    break
-                ours, best = times[0], min(times[1:])
-                line = f"{ours / best:6.2f}  {name:28}{shape if has_grown else ''!s:28}{ours:10.2f}{best:10.2f}"
-                print(line, file=sys.stderr, flush=True)
-                results.append((ours / best, line))
-                if not has_grown:
-                    break
-    print(f"{'ratio':>6}  {'µs of CPU time':56}{'Slotward':>10}{'peer':>10}")
+    for timings in data_timings, interfaces.timings:
+        for name, shape, times in timings(options.seed, options.rounds, options.only):
+            if len(times) < 2:
+                untimed.append(name)
+                continue
+            ours, best = times[0], min(times[1:])
+            line = f"{ours / best:6.2f}  {name:44}{shape:28}{ours:10.2f}{best:10.2f}"
+            print(line, file=sys.stderr, flush=True)
+            results.append((ours / best, line))
+    print(f"{'ratio':>6}  {'µs of CPU time':72}{'Slotward':>10}{'peer':>10}")
     print(*(line for _, line in sorted(results, reverse=True)), sep="\n")
     print("Refused, or known to no peer:", ", ".join(untimed) or "none")
     ratios = [ratio for ratio, _ in results]
