@@ -13,7 +13,7 @@ import time
 import pytest
 import redis
 
-from support.harness import BINARY, HOST, ROOT, eventually, join, run_binary
+from support.harness import BINARY, HOST, ROOT, eventually, free_port, join, run_binary
 from support.resp import Connection
 
 KEYS = int(os.environ.get("KEYS", "2000"))
@@ -237,6 +237,45 @@ def test_a_slot_that_moves_key_by_key_during_an_export_is_complete(start_node):
             node.call("CLUSTER", "SETSLOT", 3300, "NODE", target.call("CLUSTER", "MYID"))
         exported += exporting.stdout.read()
     assert exporting.returncode == 0 and '"{b}moves"' in exported
+
+
+@pytest.mark.parametrize("product", ["slotward", "redis"])
+def test_a_slot_that_moves_away_and_back_during_an_export_is_noticed(start_node, start_redis, product):
+    if product == "slotward":
+        home, away = nodes = [start_node("--cluster-enabled", "yes") for _ in range(2)]
+        join(nodes)
+    else:
+        home, away = nodes = [start_redis("--cluster-enabled", "yes", "--cluster-port", free_port()) for _ in range(2)]
+        for number, node in enumerate(nodes):
+            node.call("CLUSTER", "SET-CONFIG-EPOCH", number + 1)
+            node.call("CLUSTER", "ADDSLOTSRANGE", number * 8192, number * 8192 + 8191)
+        home.call("CLUSTER", "MEET", HOST, away.port, away.command[-1])
+        eventually(lambda: all("cluster_state:ok" in str(node.call("CLUSTER", "INFO")) for node in nodes), "the cluster")
+    # The tags "f", "b" and "c" belong to the slots 3168, 3300 and 7365. The full pipe suspends the export.
+    moving = [f"{{b}}{n}" for n in range(50)]
+    for part in *([f"{{{tag}}}{n}" for n in range(8000)] for tag in "fc"), moving:
+        words = [word for key in part for word in (key, "x" * 200)]
+        eventually(functools.partial(home.call, "MSET", *words), "writes")
+
+    def migrate(source, target):
+        target.call("CLUSTER", "SETSLOT", 3300, "IMPORTING", source.call("CLUSTER", "MYID"))
+        source.call("CLUSTER", "SETSLOT", 3300, "MIGRATING", target.call("CLUSTER", "MYID"))
+        source.call("MIGRATE", HOST, target.port, "", 0, 30000, "KEYS", *moving)
+
+    def assign(*nodes):
+        for node in nodes:
+            node.call("CLUSTER", "SETSLOT", 3300, "NODE", nodes[0].call("CLUSTER", "MYID"))
+
+    with start(home, "export", stdout=subprocess.PIPE) as exporting:
+        exported = [exporting.stdout.readline()]
+        migrate(home, away)
+        exported += [exporting.stdout.readline() for _ in range(9000)]
+        assign(away, home)
+        migrate(away, home)
+        assign(home, away)
+        exported.append(exporting.stdout.read())
+    assert exporting.returncode == (product == "redis")
+    assert product == "redis" or names("".join(exported)) >= set(moving)
 
 
 def test_shards_of_uneven_size_are_exported_together_and_once(start_node):

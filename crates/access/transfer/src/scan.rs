@@ -2,7 +2,8 @@
 
 use std::collections::VecDeque;
 
-use slotward_deployment::{Shard, probe};
+use slotward_deployment::{Request, Shard, probe};
+use slotward_resp::info::field;
 use slotward_resp::{ErrorCode, Value, encode_command};
 use slotward_topology::{SlotRanges, cluster_nodes};
 use slotward_types::{Slot, glob_match, slot_of};
@@ -47,6 +48,9 @@ pub(crate) struct Scan {
     /// They take turns, and each covers other slots.
     cursors: VecDeque<Cursor>,
     method: Method,
+    /// The slots that were migrating key by key while `CLUSTERSCAN` read their master. Such a slot may
+    /// be back with its owner by the end. `None` if the user may not ask.
+    seen_migrating: Option<SlotRanges>,
     is_finished: bool,
 }
 
@@ -96,23 +100,38 @@ enum Method {
     BySlot { masters: Vec<Shard>, again: Vec<Slot> },
     /// The same for all slots or for one, and the caller looks out for migrating slots.
     Unchecked(Option<Slot>),
-    /// `SCAN` on each master requires an unchanged topology.
-    ByNode { masters: Vec<Shard>, index: usize },
+    /// `SCAN` on each master requires an unchanged topology. A slot that moves away and back shows
+    /// only in the epochs.
+    ByNode { masters: Vec<Shard>, epochs: Vec<Option<String>>, index: usize },
+}
+
+impl Method {
+    async fn by_node(router: &mut Router) -> Result<Method, Error> {
+        let masters = router.topology().shards.clone();
+        Ok(Method::ByNode { masters, epochs: epochs_of_masters(router).await?, index: 0 })
+    }
 }
 
 impl Scan {
+    fn new(selection: Selection, method: Method) -> Scan {
+        let seen_migrating = Some(SlotRanges::new());
+        Scan { selection, cursors: Cursor::whole(), method, seen_migrating, is_finished: false }
+    }
+
     pub(crate) async fn start(router: &mut Router, selection: Selection) -> Result<Scan, Error> {
-        let mut method = Method::ByNode { masters: router.topology().shards.clone(), index: 0 };
-        let mut cursors = Cursor::whole();
         if router.topology().is_cluster && matches!(selection, Selection::Matching { .. }) {
             check_slots(router).await?;
             if has_cluster_scan(router).await? {
-                method =
-                    Method::BySlot { masters: router.topology().shards.clone(), again: Vec::new() };
-                cursors = Cursor::for_each_shard(router).await?;
+                let masters = router.topology().shards.clone();
+                let scan = Scan::new(selection, Method::BySlot { masters, again: Vec::new() });
+                return Ok(Scan { cursors: Cursor::for_each_shard(router).await?, ..scan });
             }
         }
-        Ok(Scan { selection, cursors, method, is_finished: false })
+        let method = match selection {
+            Selection::Matching { .. } => Method::by_node(router).await?,
+            Selection::Key(_) => Method::Unchecked(None),
+        };
+        Ok(Scan::new(selection, method))
     }
 
     /// Scans that together cover at least these slots. They miss keys that migrate one by one.
@@ -121,24 +140,20 @@ impl Scan {
         selection: &Selection,
         slots: &SlotRanges,
     ) -> Result<VecDeque<Scan>, Error> {
-        let scan = |method| Scan {
-            selection: selection.clone(),
-            cursors: Cursor::whole(),
-            method,
-            is_finished: false,
-        };
+        let scan = |method| Scan::new(selection.clone(), method);
         if !router.topology().is_cluster || !has_cluster_scan(router).await? {
-            return Ok([scan(Method::ByNode {
-                masters: router.topology().shards.clone(),
-                index: 0,
-            })]
-            .into());
+            return Ok([scan(Method::by_node(router).await?)].into());
         }
         Ok(if *slots == SlotRanges::full() {
             [scan(Method::Unchecked(None))].into()
         } else {
             slots.slots().map(|slot| scan(Method::Unchecked(Some(slot)))).collect()
         })
+    }
+
+    /// The slots whose keys the scan may have missed, because they were migrating.
+    pub(crate) fn take_seen_migrating(&mut self) -> SlotRanges {
+        self.seen_migrating.as_mut().map(std::mem::take).unwrap_or_default()
     }
 
     /// Returns the next keys, or `None` at the end.
@@ -172,9 +187,20 @@ impl Scan {
         let cursor = &self.cursors[0].text;
         let (text, mut keys) = page_of(match &self.method {
             Method::BySlot { .. } | Method::Unchecked(_) => {
-                router.read(&[key_command("CLUSTERSCAN", cursor, &options)]).await?.remove(0)
+                let mut requests = vec![key_command("CLUSTERSCAN", cursor, &options)];
+                let nodes: [&[u8]; 2] = [b"CLUSTER", b"NODES"];
+                requests.extend(self.seen_migrating.as_ref().map(|_| Request::new(cursor, &nodes)));
+                let mut replies = router.read(&requests).await?;
+                match (&mut self.seen_migrating, replies.get(1)) {
+                    (Some(seen), Some(nodes)) if nodes.error_code().is_none() => {
+                        seen.extend(&migrating_in(std::slice::from_ref(nodes)));
+                    }
+                    // Asking again would fill the ACL log with denials.
+                    _ => self.seen_migrating = None,
+                }
+                replies.swap_remove(0)
             }
-            Method::ByNode { masters, index } => {
+            Method::ByNode { masters, index, .. } => {
                 // A new connection may lead to another process, where the cursor means nothing.
                 if !router.deployment.broken().is_empty() {
                     return Err(changed_error());
@@ -206,13 +232,20 @@ impl Scan {
                     // A migration that has ended just before the check shows only now.
                     router.refresh().await?;
                     let before = std::mem::replace(masters, router.topology().shards.clone());
-                    *again = moved_slots(&before, masters).slots().collect();
+                    let mut doubtful = moved_slots(&before, masters);
+                    doubtful.extend(
+                        &self.seen_migrating.as_mut().map(std::mem::take).unwrap_or_default(),
+                    );
+                    *again = doubtful.slots().collect();
                     self.is_finished = again.is_empty();
                 }
             }
-            Method::ByNode { masters, index } => {
+            Method::ByNode { masters, epochs, index } => {
                 router.refresh().await?;
-                if *masters != router.topology().shards || !router.deployment.broken().is_empty() {
+                if *masters != router.topology().shards
+                    || !router.deployment.broken().is_empty()
+                    || *epochs != epochs_of_masters(router).await?
+                {
                     return Err(changed_error());
                 }
                 *index += 1;
@@ -229,6 +262,15 @@ impl Scan {
 fn changed_error() -> Error {
     let why = "a master or its slots changed, so the scan may have missed keys: try again";
     Error::Unavailable(why.to_owned())
+}
+
+/// Of two masters that pass a slot there and back, at least one takes a new epoch.
+async fn epochs_of_masters(router: &mut Router) -> Result<Vec<Option<String>>, Error> {
+    if !router.topology().is_cluster {
+        return Ok(Vec::new());
+    }
+    let epoch = |info: &Value| Some(field(info.as_str()?, "cluster_my_epoch")?.to_owned());
+    Ok(router.broadcast(&[b"CLUSTER", b"INFO"]).await?.iter().map(epoch).collect())
 }
 
 fn moved_slots(before: &[Shard], now: &[Shard]) -> SlotRanges {
@@ -267,9 +309,14 @@ pub(crate) async fn migrating_slots(router: &mut Router) -> Result<SlotRanges, E
     if replies.iter().any(|reply| reply.error_code().is_some()) {
         return probe_migrating(router).await;
     }
+    Ok(migrating_in(&replies))
+}
+
+/// The slots that these replies to `CLUSTER NODES` mark as migrating.
+fn migrating_in(replies: &[Value]) -> SlotRanges {
     let lines = replies.iter().filter_map(Value::as_str).flat_map(cluster_nodes::parse);
     let numbers = lines.flat_map(|line| line.migrating);
-    Ok(numbers.filter_map(|number| Slot::new(number.into()).ok()).collect())
+    numbers.filter_map(|number| Slot::new(number.into()).ok()).collect()
 }
 
 /// Finds the migrating slots for a user who may not read the topology: only in such a slot does a

@@ -186,7 +186,10 @@ impl Sweep {
                     self.counts.found += keys.len() as u64;
                     self.queue = keys.into();
                 }
-                None => drop(pass.scans.pop_front()),
+                None => {
+                    pass.migrating.extend(&scan.take_seen_migrating());
+                    pass.scans.pop_front();
+                }
             },
             None => self.end_pass().await?,
         }
