@@ -111,6 +111,9 @@ fn accumulate(
             (None, found) => found,
             (number, None) => number,
             (Some(number), Some(operand)) => Some(match operation {
+                // `-0` is a float, and would make the rest of the sum inexact.
+                Operation::Sum if is_float_zero(operand) && number.to_f64() != 0.0 => number,
+                Operation::Sum if is_float_zero(number) && operand.to_f64() != 0.0 => operand,
                 Operation::Sum => number
                     .checked_add(operand)
                     .unwrap_or(Decimal::Float(number.to_f64() + operand.to_f64())),
@@ -120,6 +123,10 @@ fn accumulate(
             }),
         }),
     }
+}
+
+fn is_float_zero(number: Decimal) -> bool {
+    number == Decimal::Float(0.0)
 }
 
 /// The element's numeric value, if any.
@@ -176,6 +183,16 @@ fn format_g17(number: Decimal) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_negative_zero_keeps_a_sum_exact() {
+        for texts in [["-0", "0.1", "0.2"], ["0.1", "-0", "0.2"]] {
+            let elements = texts.map(|text| ArrayElement::Bytes(text.as_bytes()));
+            let add = |sum, element| accumulate(Operation::Sum, sum, element);
+            let sum = elements.into_iter().fold(Aggregate::Number(None), add);
+            assert_eq!(sum, Aggregate::Number(Decimal::parse(b"0.3")));
+        }
+    }
 
     #[test]
     fn numbers_print_as_c_prints_them() {
