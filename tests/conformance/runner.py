@@ -126,7 +126,14 @@ def attributes(reply):
         pairs = zip(reply[::2], reply[1::2])
     else:
         pairs = reply[1] if isinstance(reply, tuple) else []
-    return {name: None if text in (b"", ("null",)) else text for name, text in pairs}
+    return {name: attribute(text) for name, text in pairs}
+
+
+def attribute(told):
+    """With scores, RESP3 pairs each attribute with one, whose last digits may differ."""
+    if isinstance(told, list):
+        return round(number_of(told[0]), 4), attribute(told[1])
+    return None if told in (b"", ("null",)) else told
 
 
 def drops_claim_later(ours, theirs):
