@@ -136,6 +136,14 @@ def attribute(told):
     return None if told in (b"", ("null",)) else told
 
 
+def differs_in_chunks(ours, theirs):
+    """Whether two replies to TS.INFO are otherwise equal."""
+    def rest(facts):
+        return [fact for fact in facts if fact[0] not in (b"chunkCount", b"Chunks")]
+
+    return isinstance(ours, list) and isinstance(theirs, list) and rest(ours) == rest(theirs)
+
+
 def drops_claim_later(ours, theirs):
     """Whether only the two numbers of CLAIM are missing, in streams that follow a read of the history."""
     ours, theirs = (reply[1] if isinstance(reply, tuple) and reply[0] == "map" else reply for reply in (ours, theirs))
@@ -246,6 +254,8 @@ EXPLAINED = [
      "TDIGEST.MERGE a 1 b"),
     (("redis-stack-7.4",), "FT.SUGADD", lambda ours, theirs: isinstance(theirs, int) and ours == theirs + 1,
      "FT.SUGADD s hello 0"),
+    (("redis-stack-7.4",), "TS.INFO", differs_in_chunks,
+     "A rejected sample splits no chunk, so `TS.INFO` may show other chunks than in Redis."),
     (("redis-stack-7.4",), "TS.M", sums_alike,
      "Time series values in RESP3, and sums of `TS.MRANGE … GROUPBY`, may differ in their last digits."),
     (("redis-stack-7.4",), "TS.", doubles_alike,

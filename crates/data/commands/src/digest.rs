@@ -163,7 +163,8 @@ pub fn digest_value(
 }
 
 /// Like [`digest_value`] without an expiry time, but ignores the layouts in which equal copies can
-/// differ: the encoding of a HyperLogLog, and the chunks of a series, which a rejected sample splits.
+/// differ: the encoding of a HyperLogLog, and the chunks of a series, which a rejected sample
+/// splits in Redis and in 0.5.0.
 pub fn digest_content(value: ValueRef<'_>, scope: DigestScope) -> Digest {
     match value {
         ValueRef::String(string) => match string.with_bytes(crate::hyperloglog::registers) {

@@ -395,6 +395,11 @@ impl Series {
             chunk.size_bytes() * 10 > self.settings.chunk_bytes as usize * 12 && chunk.len() > 1
         };
         if is_large(self.chunk(index)) {
+            // A rejected sample reaches neither replicas nor the AOF, so it must not split the chunk.
+            let old = self.samples(sample.time, sample.time, false).next();
+            if old.is_some_and(|old| policy.resolve(old.value, sample.value).is_none()) {
+                return Err(DuplicateRejected);
+            }
             let newer = self.change(index, Chunk::split);
             let is_in_newer = sample.time >= newer.first_time();
             if index == self.older_chunks.len() {

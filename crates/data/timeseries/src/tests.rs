@@ -28,6 +28,20 @@ fn all_samples(series: &Series) -> Vec<(u64, f64)> {
     series.samples(0, u64::MAX, false).map(|sample| (sample.time, sample.value)).collect()
 }
 
+#[test]
+fn a_rejected_sample_splits_no_chunk() {
+    for encoding in [Encoding::Plain, Encoding::Compressed] {
+        let mut series = series(encoding, &[(1000, 0.0)]);
+        for time in 1..100 {
+            let sample = Sample { time, value: (time as f64).sqrt() };
+            series.add(sample, Policy::Block).unwrap();
+            let before = Vec::from_iter(series.chunk_infos());
+            assert!(series.add(sample, Policy::Block).is_err());
+            assert_eq!(Vec::from_iter(series.chunk_infos()), before);
+        }
+    }
+}
+
 proptest! {
     #[test]
     fn samples_match_map_model(
