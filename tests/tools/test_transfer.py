@@ -250,7 +250,7 @@ def test_a_slot_that_moves_away_and_back_during_an_export_is_noticed(start_node,
             node.call("CLUSTER", "SET-CONFIG-EPOCH", number + 1)
             node.call("CLUSTER", "ADDSLOTSRANGE", number * 8192, number * 8192 + 8191)
         home.call("CLUSTER", "MEET", HOST, away.port, away.command[-1])
-        eventually(lambda: all("cluster_state:ok" in str(node.call("CLUSTER", "INFO")) for node in nodes), "the cluster")
+        eventually(lambda: all("cluster_state:ok" in str(node.call("CLUSTER", "INFO")) for node in nodes), "writes")
     # The tags "f", "b" and "c" belong to the slots 3168, 3300 and 7365. The full pipe suspends the export.
     moving = [f"{{b}}{n}" for n in range(50)]
     for part in *([f"{{{tag}}}{n}" for n in range(8000)] for tag in "fc"), moving:
