@@ -138,10 +138,11 @@ def attribute(told):
 
 def differs_in_chunks(ours, theirs):
     """Whether two replies to TS.INFO are otherwise equal."""
-    def rest(facts):
+    def rest(reply):
+        facts = diff_series.comparable(["TS.INFO"], reply)
         return [fact for fact in facts if fact[0] not in (b"chunkCount", b"Chunks")]
 
-    return isinstance(ours, list) and isinstance(theirs, list) and rest(ours) == rest(theirs)
+    return not (isinstance(ours, Error) or isinstance(theirs, Error)) and near(rest(ours), rest(theirs))
 
 
 def drops_claim_later(ours, theirs):
