@@ -26,16 +26,13 @@ use crate::state::regions::Mode;
 use crate::unit::pending_effects::PendingEffects;
 use crate::unit::undo::{is_limit_error, limit_error};
 
-/// A script's first time slice. Suspending is costly, and the scripts of a job queue take some hundred
-/// microseconds when the CPU's caches are cold.
-const FIRST_SLICE_MICROS: u64 = 1000;
-/// The later slices.
+/// A script's time slice. It lets the scripts of a job queue finish without being suspended.
 const SLICE_MICROS: u64 = 250;
 /// The longest slice of a script on a busy worker.
 const SLICE_MICROS_MAX: u64 = 5000;
 
-/// How long a script may run without yielding while a barrier action is pending.
-const BARRIER_GRACE_MICROS: u64 = SHORT_RUN.as_micros() as u64;
+/// Number of slices a script may run without yielding while a barrier action is pending.
+const BARRIER_GRACE_SLICES: u64 = SHORT_RUN.as_micros() as u64 / SLICE_MICROS;
 
 pub(crate) const KILLED: &str = "ERR Script killed by user with SCRIPT KILL...";
 pub(crate) const INTERRUPTED: &str =
@@ -141,7 +138,7 @@ impl Session {
             has_run_write: false,
             skips_propagation: false,
             slice_start: now,
-            slice_ticks: clock::micros_to_ticks(FIRST_SLICE_MICROS),
+            slice_ticks: clock::micros_to_ticks(SLICE_MICROS),
             handle: None,
             invalidations: None,
             local_keys: None,
@@ -197,7 +194,7 @@ impl Session {
         // While a barrier action is pending, let short scripts finish without suspending. Otherwise
         // the action could starve.
         ticks >= self.slice_ticks
-            && (ticks >= clock::micros_to_ticks(BARRIER_GRACE_MICROS)
+            && (ticks >= self.slice_ticks * BARRIER_GRACE_SLICES
                 || self.handle.is_some()
                 || !node.barrier.has_pending_action())
     }
