@@ -4,12 +4,13 @@
 
 use crate::process_tests::{self, Level};
 use crate::stages::Stages;
-use crate::{lints, rust_lints, rust_tests, tidy};
+use crate::{command, lints, rust_lints, rust_tests, tidy};
 
 /// Runs the linters and the unit tests.
 pub(crate) fn check() -> Result<(), String> {
     Stages::record(|stages| {
-        linters(stages)?;
+        quick_linters(stages)?;
+        stages.run("clippy and rustdoc", || command::run(&mut rust_lints::of_product()))?;
         unit_tests(stages)
     })
 }
@@ -18,7 +19,7 @@ pub(crate) fn check() -> Result<(), String> {
 pub(crate) fn test() -> Result<(), String> {
     Stages::record(|stages| {
         unit_tests(stages)?;
-        process_tests::run_level(stages, Level::Quick, &["--strict-skips"])
+        process_tests::run_level(stages, Level::Quick, &[])
     })
 }
 
@@ -29,11 +30,13 @@ pub(crate) fn test_rest() -> Result<(), String> {
         stages.run("no planted bugs in the product", lints::no_plants)?;
         stages.run("workflows", lints::workflows)?;
         stages.run("clippy and rustdoc are in effect", rust_lints::check_enabled)?;
-        linters(stages)?;
-        stages.run("simulator", rust_tests::simulator)?;
+        quick_linters(stages)?;
         // Compiles nothing after `make test`.
         stages.run("build", rust_tests::build_binary)?;
-        process_tests::run_level(stages, Level::Rest, &["--strict-skips"])
+        // The process tests leave a third of the CPU time unused.
+        let compilations = [rust_lints::of_product(), rust_tests::simulator_build()];
+        process_tests::run_level(stages, Level::Rest, &compilations)?;
+        stages.run("simulator", rust_tests::simulator)
     })
 }
 
@@ -41,7 +44,7 @@ pub(crate) fn test_rest() -> Result<(), String> {
 pub(crate) fn process_tests(arguments: &[&str]) -> Result<(), String> {
     Stages::record(|stages| {
         stages.run("build", rust_tests::build_binary)?;
-        process_tests::run(stages, arguments)
+        process_tests::run(stages, arguments, &[])
     })
 }
 
@@ -51,16 +54,15 @@ pub(crate) fn soak(arguments: &[&str]) -> Result<(), String> {
         let seed = rust_tests::random_seed();
         stages.run(&format!("unit tests with seed {seed}"), || rust_tests::unit_tests(seed))?;
         let options = ["tests", "--real-timing", "--random-seeds"];
-        process_tests::run(stages, &[&options, arguments].concat())
+        process_tests::run(stages, &[&options, arguments].concat(), &[])
     })
 }
 
-fn linters(stages: &mut Stages) -> Result<(), String> {
+fn quick_linters(stages: &mut Stages) -> Result<(), String> {
     stages.run("format", lints::format)?;
     stages.run("tidy", tidy::tidy)?;
     stages.run("ruff, mypy and shellcheck", lints::scripts)?;
-    stages.run("console", lints::console)?;
-    stages.run("clippy and rustdoc", rust_lints::check_product)
+    stages.run("console", lints::console)
 }
 
 fn unit_tests(stages: &mut Stages) -> Result<(), String> {

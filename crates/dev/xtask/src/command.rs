@@ -51,6 +51,16 @@ pub(crate) fn output(command: &mut Command) -> Result<String, String> {
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
+/// Runs the commands one after the other at the lowest priority. Their output appears only on failure.
+pub(crate) fn run_in_background(commands: &[Command]) -> Result<(), String> {
+    commands.iter().try_for_each(|command| {
+        let mut nice = Command::new("nice");
+        nice.args(["-n", "19"]).arg(command.get_program()).args(command.get_args());
+        nice.envs(command.get_envs().filter_map(|(name, value)| Some((name, value?))));
+        output(&mut nice).map(drop)
+    })
+}
+
 /// The message for a command that has failed.
 pub(crate) fn failure(command: &Command, status: ExitStatus) -> String {
     format!("failed ({status}): {}", command_line(command))

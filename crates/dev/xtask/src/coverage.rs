@@ -30,7 +30,7 @@ pub(crate) fn coverage() -> Result<(), String> {
         let unit = stages.run("unit tests", unit_tests);
         let simulator = stages.run("simulator", simulator);
         let option = format!("--coverage={}", directory.display());
-        let process = process_tests::run(stages, &["tests", &option]);
+        let process = process_tests::run(stages, &["tests", &option], &[]);
         stages.run("report", || run(python()?.args(["scripts/coverage.py", DIRECTORY])))?;
         unit.and(simulator).and(process)
     })

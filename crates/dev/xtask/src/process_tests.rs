@@ -3,7 +3,7 @@
 use std::process::Command;
 use std::thread;
 
-use crate::command::{failure, python_module, status};
+use crate::command::{failure, python_module, run_in_background, status};
 use crate::stages::Stages;
 use crate::walk::root;
 
@@ -17,24 +17,34 @@ pub(crate) enum Level {
     Rest,
 }
 
-/// Runs the tests of one level with these pytest options.
-pub(crate) fn run_level(stages: &mut Stages, level: Level, options: &[&str]) -> Result<(), String> {
+/// Runs the tests of one level, of which none may skip unexpectedly.
+pub(crate) fn run_level(
+    stages: &mut Stages,
+    level: Level,
+    beside: &[Command],
+) -> Result<(), String> {
     let level = match level {
         Level::Quick => "--level=quick",
         Level::Rest => "--level=rest",
     };
-    run(stages, &[&["tests", level], options].concat())
+    run(stages, &["tests", level, "--strict-skips"], beside)
 }
 
 /// Runs both passes with these pytest arguments. A failure in the first does not skip the second.
-pub(crate) fn run(stages: &mut Stages, arguments: &[&str]) -> Result<(), String> {
+/// The commands run `beside` the first pass, and have ended before the second.
+pub(crate) fn run(
+    stages: &mut Stages,
+    arguments: &[&str],
+    beside: &[Command],
+) -> Result<(), String> {
     let (markers, arguments) = split_markers(arguments);
     let workers = worker_count(&arguments).to_string();
     let mut has_run_tests = false;
     let mut result = Ok(());
-    for (name, marker, workers) in [
-        ("process tests", "not real_timing", workers.as_str()),
-        ("process tests with real timing", "real_timing", "0"),
+    let first = if beside.is_empty() { "process tests" } else { "process tests and compilers" };
+    for (name, marker, workers, beside) in [
+        (first, "not real_timing", workers.as_str(), beside),
+        ("process tests with real timing", "real_timing", "0", &[]),
     ] {
         let expression = match markers {
             Some(markers) => format!("{marker} and ({markers})"),
@@ -44,13 +54,21 @@ pub(crate) fn run(stages: &mut Stages, arguments: &[&str]) -> Result<(), String>
         // Tests of one file share fixtures, so they go to the same worker.
         command.args(["-m", &expression, "-n", workers, "--dist", "loadfile", "--durations", "20"]);
         command.args(&arguments);
-        let outcome = stages.run(name, || {
+        let mut run_tests = || {
             let status = status(&mut command)?;
             if status.code() == Some(NO_TESTS) {
                 return Ok(());
             }
             has_run_tests = true;
             if status.success() { Ok(()) } else { Err(failure(&command, status)) }
+        };
+        let outcome = stages.run(name, || {
+            thread::scope(|scope| {
+                let background = scope.spawn(|| run_in_background(beside));
+                let tests = run_tests();
+                // pytest has printed its failures already.
+                background.join().expect("running a command does not panic").and(tests)
+            })
         });
         result = result.and(outcome);
     }

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
 
-use crate::command::{cargo, output, run};
+use crate::command::{cargo, output};
 use crate::rust_tests::PRODUCT;
 use crate::walk::root;
 
@@ -14,8 +14,10 @@ const DENY_WARNINGS: (&str, &str) =
     ("CLIPPY_ARGS", "-D__CLIPPY_HACKERY__warnings__CLIPPY_HACKERY__");
 
 /// Lints every crate but the simulator, which is linted while its tests are built.
-pub(crate) fn check_product() -> Result<(), String> {
-    run(with_lints(&mut cargo(&["check", "--locked", "--all-targets"])).args(PRODUCT))
+pub(crate) fn of_product() -> Command {
+    let mut check = cargo(&["check", "--locked", "--all-targets"]);
+    with_lints(&mut check).args(PRODUCT);
+    check
 }
 
 /// Makes a Cargo command run clippy and rustdoc on each of our crates that it compiles.

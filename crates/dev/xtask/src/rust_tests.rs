@@ -74,6 +74,13 @@ pub(crate) fn unit_tests(seed: u64) -> Result<(), String> {
 }
 
 /// No other build has the `plants` feature, so this one also lints the code behind it.
+pub(crate) fn simulator_build() -> Command {
+    let mut build = cargo(&["test", "--locked", "--no-run"]);
+    with_lints(&mut build).args(SIMULATOR);
+    build
+}
+
+/// Compiles nothing after [`simulator_build`].
 pub(crate) fn simulator() -> Result<(), String> {
     run(with_lints(&mut test_runner()).args(SIMULATOR))
 }
