@@ -198,6 +198,10 @@ def test_transfers_follow_slot_moves_and_failovers(replicated_cluster):
 
     first.call("ACL", "SETUSER", "reader", "on", ">secret", "~k1??", "+@read")
     eventually(lambda: all("reader" in node.call("ACL", "USERS") for node in cluster.nodes if node.alive()), "the user")
+    assert "grant it +cluster|nodes" in tool(first, "export", "--user", "reader", "--pass", "secret", status=1)[1]
+    first.call("ACL", "SETUSER", "reader", "+cluster|nodes")
+    eventually(lambda: all("cluster|nodes" in str(node.call("ACL", "LIST")) for node in cluster.nodes if node.alive()),
+               "the permission")
     exported, report = tool(first, "export", "--user", "reader", "--pass", "secret")
     assert len(names(exported)) == 100 and "Skipped 5,900 keys" in report
 
@@ -239,8 +243,9 @@ def test_a_slot_that_moves_key_by_key_during_an_export_is_complete(start_node):
     assert exporting.returncode == 0 and '"{b}moves"' in exported
 
 
-@pytest.mark.parametrize("product", ["slotward", "redis"])
-def test_a_slot_that_moves_away_and_back_during_an_export_is_noticed(start_node, start_redis, product):
+@pytest.mark.parametrize(("product", "rules"),
+                         [("slotward", "+@all"), ("slotward", "+@read"), ("redis", "+@read +cluster|nodes")])
+def test_a_slot_that_moves_away_and_back_during_an_export_is_noticed(start_node, start_redis, product, rules):
     if product == "slotward":
         home, away = nodes = [start_node("--cluster-enabled", "yes") for _ in range(2)]
         join(nodes)
@@ -266,7 +271,9 @@ def test_a_slot_that_moves_away_and_back_during_an_export_is_noticed(start_node,
         for node in nodes:
             node.call("CLUSTER", "SETSLOT", 3300, "NODE", nodes[0].call("CLUSTER", "MYID"))
 
-    with start(home, "export", stdout=subprocess.PIPE) as exporting:
+    for node in nodes:
+        node.call("ACL", "SETUSER", "reader", "on", ">secret", "~*", *rules.split())
+    with start(home, "export", "--user", "reader", "--pass", "secret", stdout=subprocess.PIPE) as exporting:
         exported = [exporting.stdout.readline()]
         migrate(home, away)
         exported += [exporting.stdout.readline() for _ in range(9000)]

@@ -17,6 +17,7 @@ mod export;
 mod frame;
 mod import;
 mod memory;
+mod migrating;
 mod read;
 mod reader;
 mod record;

@@ -2,14 +2,13 @@
 
 use std::collections::VecDeque;
 
-use slotward_deployment::{Request, Shard, probe};
-use slotward_resp::info::field;
-use slotward_resp::{ErrorCode, Value, encode_command};
+use slotward_deployment::{Request, Shard};
+use slotward_resp::Value;
 use slotward_topology::{SlotRanges, cluster_nodes};
 use slotward_types::{Slot, glob_match, slot_of};
 
-use crate::Error;
 use crate::router::{Router, checked, key_command};
+use crate::{Error, migrating};
 
 /// The keys that one call examines.
 pub(crate) const COUNT: u64 = 1000;
@@ -49,8 +48,10 @@ pub(crate) struct Scan {
     cursors: VecDeque<Cursor>,
     method: Method,
     /// The slots that were migrating key by key while `CLUSTERSCAN` read their master. Such a slot may
-    /// be back with its owner by the end. `None` if the user may not ask.
-    seen_migrating: Option<SlotRanges>,
+    /// be back with its owner by the end.
+    seen_migrating: SlotRanges,
+    /// Cleared by the first denial, since more would fill the ACL log.
+    may_list_nodes: bool,
     is_finished: bool,
 }
 
@@ -83,6 +84,13 @@ impl Cursor {
     fn covers(&self, name: &[u8]) -> bool {
         self.end.is_none_or(|end| slot_of(name) < end)
     }
+
+    /// The slots that a page from here may have read, given the cursor that it returned.
+    fn slots_up_to(&self, next: &[u8]) -> Vec<Slot> {
+        let first = if self.text == b"0" { 0 } else { slot_of(&self.text).get() };
+        let last = if next == b"0" { Slot::COUNT - 1 } else { slot_of(next).get() };
+        (first..=last).filter_map(|number| Slot::new(number.into()).ok()).collect()
+    }
 }
 
 /// The next cursor and the keys.
@@ -102,7 +110,7 @@ enum Method {
     Unchecked(Option<Slot>),
     /// `SCAN` on each master requires an unchanged topology. A slot that moves away and back shows
     /// only in the epochs.
-    ByNode { masters: Vec<Shard>, epochs: Vec<Option<String>>, index: usize },
+    ByNode { masters: Vec<Shard>, epochs: Vec<Option<u64>>, index: usize },
 }
 
 impl Method {
@@ -114,13 +122,19 @@ impl Method {
 
 impl Scan {
     fn new(selection: Selection, method: Method) -> Scan {
-        let seen_migrating = Some(SlotRanges::new());
-        Scan { selection, cursors: Cursor::whole(), method, seen_migrating, is_finished: false }
+        Scan {
+            selection,
+            cursors: Cursor::whole(),
+            method,
+            seen_migrating: SlotRanges::new(),
+            may_list_nodes: true,
+            is_finished: false,
+        }
     }
 
     pub(crate) async fn start(router: &mut Router, selection: Selection) -> Result<Scan, Error> {
         if router.topology().is_cluster && matches!(selection, Selection::Matching { .. }) {
-            check_slots(router).await?;
+            migrating::check_none(router).await?;
             if has_cluster_scan(router).await? {
                 let masters = router.topology().shards.clone();
                 let scan = Scan::new(selection, Method::BySlot { masters, again: Vec::new() });
@@ -153,7 +167,7 @@ impl Scan {
 
     /// The slots whose keys the scan may have missed, because they were migrating.
     pub(crate) fn take_seen_migrating(&mut self) -> SlotRanges {
-        self.seen_migrating.as_mut().map(std::mem::take).unwrap_or_default()
+        std::mem::take(&mut self.seen_migrating)
     }
 
     /// Returns the next keys, or `None` at the end.
@@ -166,12 +180,13 @@ impl Scan {
         }
         let count = COUNT.to_string();
         let only_slot = match &self.method {
-            Method::Unchecked(slot) => slot.map(|slot| slot.to_string()),
-            Method::BySlot { again, .. } => again.last().map(ToString::to_string),
+            Method::Unchecked(slot) => *slot,
+            Method::BySlot { again, .. } => again.last().copied(),
             Method::ByNode { .. } => None,
         };
+        let slot_number = only_slot.map(|slot| slot.to_string());
         let mut options: Vec<&[u8]> = vec![b"COUNT", count.as_bytes()];
-        options.extend(only_slot.iter().flat_map(|slot| [b"SLOT", slot.as_bytes()]));
+        options.extend(slot_number.iter().flat_map(|slot| [b"SLOT", slot.as_bytes()]));
         match &self.selection {
             Selection::Key(key) => {
                 self.is_finished = true;
@@ -184,31 +199,32 @@ impl Scan {
                 options.extend(type_name.iter().flat_map(|name| [b"TYPE", name.as_bytes()]));
             }
         }
-        let cursor = &self.cursors[0].text;
-        let (text, mut keys) = page_of(match &self.method {
+        let cursor = &self.cursors[0];
+        let (text, mut keys) = match &self.method {
             Method::BySlot { .. } | Method::Unchecked(_) => {
-                let mut requests = vec![key_command("CLUSTERSCAN", cursor, &options)];
-                let nodes: [&[u8]; 2] = [b"CLUSTER", b"NODES"];
-                requests.extend(self.seen_migrating.as_ref().map(|_| Request::new(cursor, &nodes)));
-                let mut replies = router.read(&requests).await?;
-                match (&mut self.seen_migrating, replies.get(1)) {
-                    (Some(seen), Some(nodes)) if nodes.error_code().is_none() => {
-                        seen.extend(&migrating_in(std::slice::from_ref(nodes)));
-                    }
-                    // Asking again would fill the ACL log with denials.
-                    _ => self.seen_migrating = None,
+                let mut requests = vec![key_command("CLUSTERSCAN", &cursor.text, &options)];
+                if self.may_list_nodes {
+                    requests.push(Request::new(&cursor.text, &[b"CLUSTER", b"NODES"]));
                 }
-                replies.swap_remove(0)
+                let mut replies = router.read(&requests).await?;
+                let page = page_of(replies.remove(0))?;
+                self.may_list_nodes &= replies.iter().all(|nodes| nodes.error_code().is_none());
+                self.seen_migrating.extend(&match only_slot {
+                    _ if self.may_list_nodes => migrating::listed_in(&replies),
+                    Some(slot) => migrating::probe(router, &[slot]).await?,
+                    None => migrating::probe(router, &cursor.slots_up_to(&page.0)).await?,
+                });
+                page
             }
             Method::ByNode { masters, index, .. } => {
                 // A new connection may lead to another process, where the cursor means nothing.
                 if !router.deployment.broken().is_empty() {
                     return Err(changed_error());
                 }
-                let words = [&[&b"SCAN"[..], cursor], &options[..]].concat();
-                router.call(&masters[*index].master, &words).await?
+                let words = [&[&b"SCAN"[..], &cursor.text], &options[..]].concat();
+                page_of(router.call(&masters[*index].master, &words).await?)?
             }
-        })?;
+        };
         let cursor = self.cursors.pop_front().expect("it was just used");
         // A page may reach into the slots of the next cursor.
         keys.retain(|key| cursor.covers(key));
@@ -228,14 +244,12 @@ impl Scan {
                 again.pop();
                 if again.is_empty() {
                     router.refresh().await?;
-                    check_slots(router).await?;
+                    migrating::check_none(router).await?;
                     // A migration that has ended just before the check shows only now.
                     router.refresh().await?;
                     let before = std::mem::replace(masters, router.topology().shards.clone());
                     let mut doubtful = moved_slots(&before, masters);
-                    doubtful.extend(
-                        &self.seen_migrating.as_mut().map(std::mem::take).unwrap_or_default(),
-                    );
+                    doubtful.extend(&std::mem::take(&mut self.seen_migrating));
                     *again = doubtful.slots().collect();
                     self.is_finished = again.is_empty();
                 }
@@ -251,7 +265,7 @@ impl Scan {
                 *index += 1;
                 self.is_finished = *index == masters.len();
                 if router.topology().is_cluster {
-                    check_slots(router).await?;
+                    migrating::check_none(router).await?;
                 }
             }
         }
@@ -265,12 +279,15 @@ fn changed_error() -> Error {
 }
 
 /// Of two masters that pass a slot there and back, at least one takes a new epoch.
-async fn epochs_of_masters(router: &mut Router) -> Result<Vec<Option<String>>, Error> {
+async fn epochs_of_masters(router: &mut Router) -> Result<Vec<Option<u64>>, Error> {
     if !router.topology().is_cluster {
         return Ok(Vec::new());
     }
-    let epoch = |info: &Value| Some(field(info.as_str()?, "cluster_my_epoch")?.to_owned());
-    Ok(router.broadcast(&[b"CLUSTER", b"INFO"]).await?.iter().map(epoch).collect())
+    let epoch = |nodes: Value| {
+        let lines = cluster_nodes::parse(checked(nodes)?.as_str().unwrap_or_default());
+        Ok(lines.iter().find(|line| line.has_flag("myself")).map(|line| line.epoch))
+    };
+    router.broadcast(&[b"CLUSTER", b"NODES"]).await?.into_iter().map(epoch).collect()
 }
 
 fn moved_slots(before: &[Shard], now: &[Shard]) -> SlotRanges {
@@ -286,62 +303,4 @@ fn moved_slots(before: &[Shard], now: &[Shard]) -> SlotRanges {
 async fn has_cluster_scan(router: &mut Router) -> Result<bool, Error> {
     let reply = router.read(&[key_command("CLUSTERSCAN", b"0", &[])]).await?;
     Ok(reply[0].as_array().is_some())
-}
-
-/// Checks that each slot's keys are on exactly one master.
-async fn check_slots(router: &mut Router) -> Result<(), Error> {
-    migrating_slots(router).await?.slots().next().map_or(Ok(()), |slot| Err(migrating_error(slot)))
-}
-
-pub(crate) fn migrating_error(slot: Slot) -> Error {
-    Error::Unavailable(format!(
-        "slot {slot} is being moved key by key, so a scan may miss keys: finish the move first"
-    ))
-}
-
-/// The slots whose keys may be on two masters. Fails if a slot has none.
-pub(crate) async fn migrating_slots(router: &mut Router) -> Result<SlotRanges, Error> {
-    if !router.topology().is_cluster {
-        return Ok(SlotRanges::new());
-    }
-    Slot::all().try_for_each(|slot| router.master_of(slot).map(drop))?;
-    let replies = router.broadcast(&[b"CLUSTER", b"NODES"]).await?;
-    if replies.iter().any(|reply| reply.error_code().is_some()) {
-        return probe_migrating(router).await;
-    }
-    Ok(migrating_in(&replies))
-}
-
-/// The slots that these replies to `CLUSTER NODES` mark as migrating.
-fn migrating_in(replies: &[Value]) -> SlotRanges {
-    let lines = replies.iter().filter_map(Value::as_str).flat_map(cluster_nodes::parse);
-    let numbers = lines.flat_map(|line| line.migrating);
-    numbers.filter_map(|number| Slot::new(number.into()).ok()).collect()
-}
-
-/// Finds the migrating slots for a user who may not read the topology: only in such a slot does a
-/// missing key get `ASK`.
-async fn probe_migrating(router: &mut Router) -> Result<SlotRanges, Error> {
-    let mut migrating = SlotRanges::new();
-    let key_in = |slot| probe::key(slot, ":slotward-export-probe");
-    for shard in router.topology().shards.clone() {
-        let slots: Vec<Slot> = shard.slot_ranges().slots().collect();
-        let address = shard.master;
-        let Some(first) = slots.first() else { continue };
-        // A user who is limited to some keys would fill the ACL log with denials.
-        let trial = router.call(&address, &[b"TYPE", key_in(*first).as_bytes()]).await?;
-        if trial.error_code() == Some(ErrorCode::NoPerm) {
-            break;
-        }
-        let mut commands = Vec::new();
-        for slot in &slots {
-            encode_command(&mut commands, [&b"TYPE"[..], key_in(*slot).as_bytes()]);
-        }
-        let replies = router.exchange(&address, commands, slots.len()).await?;
-        let is_ask = |reply: &Value| reply.error_code() == Some(ErrorCode::Ask);
-        for (slot, _) in slots.iter().zip(&replies).filter(|(_, reply)| is_ask(reply)) {
-            migrating.insert(*slot);
-        }
-    }
-    Ok(migrating)
 }

@@ -20,6 +20,7 @@ use slotward_topology::SlotRanges;
 use tokio::time::sleep;
 
 use crate::Error;
+use crate::migrating;
 use crate::reader::is_key_denied;
 use crate::router::{Router, checked, key_command};
 use crate::scan::{self, Scan, Selection};
@@ -199,7 +200,7 @@ impl Sweep {
     async fn start_pass(&mut self) -> Result<Pass, Error> {
         let router = &mut self.router;
         router.refresh().await?;
-        let migrating = scan::migrating_slots(router).await?;
+        let migrating = migrating::slots(router).await?;
         router.deployment.forget_broken();
         let scans = Scan::of_slots(router, &self.selection, &self.remaining).await?;
         let slots = std::mem::take(&mut self.remaining);
@@ -217,7 +218,7 @@ impl Sweep {
         self.counts.unconfirmed = self.wait_for_replicas().await?;
         let router = &mut self.router;
         // A migration that ends between these two calls shows in the second.
-        let mut migrating = scan::migrating_slots(router).await?;
+        let mut migrating = migrating::slots(router).await?;
         router.refresh().await?;
         migrating.extend(&pass.migrating);
         let migrating = migrating.intersection(&pass.slots);
@@ -237,7 +238,7 @@ impl Sweep {
             return Ok(());
         };
         if self.stalled_at.get_or_insert_with(Instant::now).elapsed() > STALL_TIMEOUT {
-            return Err(scan::migrating_error(slot));
+            return Err(migrating::error(slot));
         }
         sleep(RETRY_INTERVAL).await;
         Ok(())
