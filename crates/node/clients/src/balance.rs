@@ -9,7 +9,7 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
-use slotward_types::Millis;
+use slotward_types::{Millis, UnixMillis};
 
 use crate::stats::Counter;
 
@@ -25,6 +25,8 @@ const GATHERED_LOAD_MAX: u64 = 850_000;
 const SATURATED_LOAD_MIN: u64 = 950_000;
 /// A connection gathers once it has had this many more exclusive batches than others.
 const EXCLUSIVE_LEAD: u8 = 32;
+/// A new connection's load is estimated from its batches in at least this time.
+const SAMPLE_MS_MIN: u64 = 30;
 /// After an attempt to move, a connection waits for this many of its active seconds. So it neither
 /// bounces between workers, nor pays for a refused attempt with each batch.
 const REST_SECONDS: u8 = 5;
@@ -40,8 +42,8 @@ pub struct WorkerLoad {
     /// The load to shed, and the worker to take it.
     excess: AtomicU64,
     target: AtomicUsize,
-    /// The load that may still gather here.
-    room: AtomicU64,
+    /// Its load at the last order, and that of the connections that have gathered here since.
+    gathered: AtomicU64,
     is_saturated: AtomicBool,
 }
 
@@ -50,6 +52,9 @@ pub struct WorkerLoad {
 pub struct ConnectionLoad {
     /// The Unix second that `current` covers, truncated.
     second: u16,
+    /// The milliseconds of that second at which its first and its latest batch ran.
+    first_ms: u16,
+    latest_ms: u16,
     current: u32,
     /// The load in the second before.
     last: u32,
@@ -70,23 +75,40 @@ impl ConnectionLoad {
     /// Whether the connection belongs on [`GATHERING_WORKER`].
     #[inline]
     fn should_gather(&self) -> bool {
-        // Until a second has ended, its load is unknown.
-        self.exclusive_lead == EXCLUSIVE_LEAD && self.last > 0
+        self.exclusive_lead == EXCLUSIVE_LEAD && self.expected() > 0
+    }
+
+    /// Its load in a whole second, or 0 if that cannot be told yet. Waiting for the end of a second
+    /// would leave short jobs spread for most of their time.
+    fn expected(&self) -> u64 {
+        let sample_ms = u64::from(self.latest_ms.saturating_sub(self.first_ms));
+        if self.last == 0 && sample_ms >= SAMPLE_MS_MIN {
+            return u64::from(self.current) * 1000 / sample_ms;
+        }
+        if self.last == 0 { 0 } else { self.last.max(self.current).into() }
     }
 }
 
 impl WorkerLoad {
-    /// Records a batch that has used the worker for `micros`, at this Unix time in seconds.
+    /// Records a batch that has used the worker for `micros`.
     #[inline]
-    pub fn record(&self, connection: &mut ConnectionLoad, second: i64, micros: u64) {
-        let second = second as u16;
+    pub fn record(&self, connection: &mut ConnectionLoad, now: UnixMillis, micros: u64) {
+        let (second, ms) = ((now.0 / 1000) as u16, (now.0 % 1000) as u16);
         let micros = micros + BATCH_OVERHEAD_MICROS;
         if connection.second != second {
             let is_next = connection.second.wrapping_add(1) == second;
             let last = if is_next { connection.current } else { 0 };
             let rest_seconds = connection.rest_seconds.saturating_sub(1);
-            *connection = ConnectionLoad { second, current: 0, last, rest_seconds, ..*connection };
+            *connection = ConnectionLoad {
+                second,
+                first_ms: ms,
+                current: 0,
+                last,
+                rest_seconds,
+                ..*connection
+            };
         }
+        connection.latest_ms = ms;
         connection.current =
             connection.current.saturating_add(u32::try_from(micros).unwrap_or(u32::MAX));
         self.total.add(micros);
@@ -95,15 +117,14 @@ impl WorkerLoad {
     /// Stops sending and taking connections, until the next order.
     pub fn cancel_orders(&self) {
         self.excess.store(0, Ordering::Relaxed);
-        self.room.store(0, Ordering::Relaxed);
+        self.gathered.store(GATHERED_LOAD_MAX, Ordering::Relaxed);
     }
 
     /// Whether this worker has room for a connection that should gather. Counts it as moved.
     fn claim_room(&self, connection: &ConnectionLoad) -> bool {
-        let load = u64::from(connection.last.max(connection.current));
-        self.room
-            .try_update(Ordering::Relaxed, Ordering::Relaxed, |room| room.checked_sub(load))
-            .is_ok()
+        let add =
+            |load: u64| Some(load + connection.expected()).filter(|sum| *sum <= GATHERED_LOAD_MAX);
+        self.gathered.try_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok()
     }
 
     /// The worker to which a connection of this one should move, if any. Counts the connection as
@@ -174,8 +195,7 @@ impl Balancer {
             loads.push(((total - std::mem::replace(before, total)) * 1000 / elapsed_ms, index));
         }
         let (gathered_load, _) = loads[GATHERING_WORKER];
-        let room = GATHERED_LOAD_MAX.saturating_sub(gathered_load);
-        workers[GATHERING_WORKER].room.store(room, Ordering::Relaxed);
+        workers[GATHERING_WORKER].gathered.store(gathered_load, Ordering::Relaxed);
         let is_saturated = gathered_load >= SATURATED_LOAD_MIN;
         workers[GATHERING_WORKER].is_saturated.store(is_saturated, Ordering::Relaxed);
         loads.sort_unstable();
@@ -201,8 +221,9 @@ mod tests {
         let mut loads = vec![ConnectionLoad::default(); placed.len()];
         for second in 1..10 {
             for ((worker, ms), load) in placed.iter_mut().zip(&mut loads) {
-                for _ in 0..*ms {
-                    workers[*worker].record(load, second, 1000 - BATCH_OVERHEAD_MICROS);
+                for batch in 0..*ms {
+                    let now = UnixMillis(1000 * second + (1000 * batch / *ms) as i64);
+                    workers[*worker].record(load, now, 1000 - BATCH_OVERHEAD_MICROS);
                     if let Some(target) = workers[*worker].claim_move(load) {
                         assert!(second < 5, "the connections must come to rest");
                         *worker = target;
@@ -221,8 +242,9 @@ mod tests {
         let mut loads = vec![ConnectionLoad::default(); placed.len()];
         for second in 1..20 {
             for ((worker, ms), load) in placed.iter_mut().zip(&mut loads) {
-                for _ in 0..*ms {
-                    workers[*worker].record(load, second, 1000 - BATCH_OVERHEAD_MICROS);
+                for batch in 0..*ms {
+                    let now = UnixMillis(1000 * second + (1000 * batch / *ms) as i64);
+                    workers[*worker].record(load, now, 1000 - BATCH_OVERHEAD_MICROS);
                     load.record_locking(true);
                     if may_move(&workers, *worker, load)
                         && let Some(target) = claim_target(&workers, *worker, load)
@@ -246,12 +268,23 @@ mod tests {
     }
 
     #[test]
+    fn a_new_connection_gathers_within_its_first_second() {
+        let (workers, mut load) = (<[WorkerLoad; 2]>::default(), ConnectionLoad::default());
+        let moved_at = (0..1000).find(|ms| {
+            workers[1].record(&mut load, UnixMillis(7000 + ms), 50);
+            load.record_locking(true);
+            may_move(&workers, 1, &load) && claim_target(&workers, 1, &mut load).is_some()
+        });
+        assert_eq!(moved_at, Some(i64::from(EXCLUSIVE_LEAD) - 1));
+    }
+
+    #[test]
     fn a_refused_connection_rests_between_attempts() {
         let (workers, mut balancer) = (<[WorkerLoad; 2]>::default(), Balancer::default());
         let (mut load, mut attempts) = (ConnectionLoad::default(), 0);
         for second in 1..=20 {
             for _ in 0..200 {
-                workers[1].record(&mut load, second, 10);
+                workers[1].record(&mut load, UnixMillis(1000 * second), 10);
                 load.record_locking(true);
                 if may_move(&workers, 1, &load) {
                     attempts += claim_target(&workers, 1, &mut load).into_iter().count();

@@ -523,7 +523,7 @@ impl<'b> Batch<'b> {
     /// Publishes the connection state that the batch changed, and its load.
     pub fn publish_client_state(&mut self, busy_ticks: u64) {
         let micros = clock::ticks_to_micros(busy_ticks);
-        self.worker.load().record(&mut self.conn.load, self.admission.now.0 / 1000, micros);
+        self.worker.load().record(&mut self.conn.load, self.admission.now, micros);
         let client = &self.conn.caller.client;
         client.busy_ticks.add(busy_ticks);
         // A client is not idle while its command runs.
