@@ -1,7 +1,8 @@
 //! Searches within a circle, box or polygon.
 
-use slotward_keyspace::{Expiring, Key, ScoreBound, SortedSet, Value, ZSetView};
+use slotward_keyspace::{Expiring, Item, Key, ScoreBound, SortedSet, Value, ZSetView};
 use slotward_resp::Args;
+use smallvec::SmallVec;
 
 use super::area::{Area, GeoPoint, Shape};
 use super::{parse_length, parse_unit, point, reply_distance, reply_point};
@@ -157,7 +158,7 @@ struct Search {
 
 /// A matching member.
 struct GeoMatch {
-    member: Vec<u8>,
+    member: SmallVec<u8, 24>,
     /// Distance from the center in metres.
     distance: f64,
     score: f64,
@@ -362,7 +363,8 @@ impl Search {
             for (item, score) in set.iter_from(ranks.start).take(ranks.len()) {
                 let point = GeoPoint::from_score(score);
                 if let Some(distance) = area.distance_within(point) {
-                    found.push(GeoMatch { member: item.to_vec(), distance, score, point });
+                    let member = item.with_bytes(|text| SmallVec::from(text));
+                    found.push(GeoMatch { member, distance, score, point });
                     if Some(found.len()) == limit {
                         return self.sorted(found);
                     }
@@ -409,16 +411,17 @@ impl Search {
     fn store(&self, call: &mut Call<'_>, index: usize, found: &[GeoMatch]) {
         let target = call.key(index);
         let source = call.key(self.syntax.source_index);
-        let mut set = SortedSet::for_len(found.len(), &call.settings.limits);
-        let source = call.db.zset(&source).ok().flatten();
-        for found in found {
-            let distance = found.distance / self.metres_per_unit;
-            let score = if self.store_distances { distance } else { found.score };
-            set.insert(&found.member, score, &call.settings.limits);
-            set.set_member_expiry(
-                &found.member,
-                source.and_then(|source| source.member_expiry(&found.member)),
-            );
+        let score = |found: &GeoMatch| {
+            if self.store_distances { found.distance / self.metres_per_unit } else { found.score }
+        };
+        let mut members =
+            Vec::from_iter(found.iter().map(|found| (Item::Bytes(&found.member), score(found))));
+        SortedSet::sort(&mut members);
+        let mut set = SortedSet::from_ordered(&members, &call.settings.limits);
+        if let Some(source) = call.db.zset(&source).ok().flatten().filter(|set| set.has_ttls()) {
+            for found in found {
+                set.set_member_expiry(&found.member, source.member_expiry(&found.member));
+            }
         }
         if set.is_empty() {
             if call.db.remove(&target) {

@@ -1,9 +1,10 @@
 //! Union, intersection and difference of sorted sets and sets.
 
 use std::borrow::Cow;
+use std::hash::BuildHasher;
 
 use foldhash::quality::FixedState;
-use hashbrown::HashMap;
+use hashbrown::hash_table::{Entry, HashTable};
 use slotward_keyspace::{Expiring, Item, Key, SetView, SortedSet, ValueRef, ZSetView};
 use slotward_types::UnixMillis;
 
@@ -167,7 +168,7 @@ impl<'v> Input<'v> {
     }
 
     /// Visits members until `visit` returns false.
-    fn visit(&self, visit: &mut dyn FnMut(Item<'_>, f64) -> bool) {
+    fn visit(&self, visit: &mut dyn FnMut(Item<'v>, f64) -> bool) {
         match self {
             Input::Absent => {}
             Input::Plain(set) => {
@@ -215,16 +216,18 @@ fn run(
         call.reply.integer(intersection_len(inputs, options.limit) as i64);
         return Ok(());
     }
-    let mut result = combine(&inputs, op, &options, settings, seed)?;
+    let members = combine(&inputs, op, &options, settings, seed)?;
     if output == OutputMode::Store {
+        let mut result = SortedSet::from_ordered(&members, &settings.limits);
         copy_ttls(&inputs, op, &mut result);
         let target = call.key(1);
         store(call, &target, result, name);
         return Ok(());
     }
-    members_header(call.reply, result.len(), options.with_scores);
-    for (item, score) in result.iter() {
-        reply_member(call.reply, item, score, options.with_scores);
+    members_header(call.reply, members.len(), options.with_scores);
+    for (item, score) in members {
+        // A sorted set has no negative zero.
+        reply_member(call.reply, item, score + 0.0, options.with_scores);
     }
     Ok(())
 }
@@ -243,30 +246,23 @@ fn copy_ttls(inputs: &[Input<'_>], op: SetOp, result: &mut SortedSet) {
     }
 }
 
-fn combine(
-    inputs: &[Input<'_>],
+/// Returns the members of the result in ascending order.
+fn combine<'v>(
+    inputs: &[Input<'v>],
     op: SetOp,
     options: &Options,
     settings: &DataSettings,
     seed: u64,
-) -> Result<SortedSet, CmdError> {
-    let limits = &settings.limits;
+) -> Result<Vec<(Item<'v>, f64)>, CmdError> {
     let len_max = settings.memory_limit.bytes / MEMBER_BYTES_MIN;
-    let mut result = SortedSet::new();
-    let mut weighted: Vec<(Input<'_>, f64)> =
+    let mut result = Vec::new();
+    let mut weighted: Vec<(Input<'v>, f64)> =
         inputs.iter().copied().zip(options.weights.iter().copied()).collect();
     if op != SetOp::Diff {
         weighted.sort_by_key(|(input, _)| input.len());
     }
     match op {
-        SetOp::Union => {
-            let members = sorted_union(&weighted, options.aggregate, len_max, seed);
-            let members = members.ok_or_else(|| settings.memory_limit.error())?;
-            result = SortedSet::for_len(members.len(), limits);
-            for (score, member) in members {
-                result.insert(&member, score, limits);
-            }
-        }
+        SetOp::Union => result = union(&weighted, options.aggregate, len_max, seed),
         SetOp::Inter => {
             let Some(((smallest, weight), rest)) = weighted.split_first() else {
                 return Ok(result);
@@ -279,7 +275,7 @@ fn combine(
                         Some(options.aggregate.apply(aggregated, score))
                     });
                     if let Some(score) = aggregated {
-                        result.insert(text, score, limits);
+                        result.push((item, score));
                     }
                 });
                 result.len() <= len_max
@@ -290,44 +286,51 @@ fn combine(
             first.visit(&mut |item, score| {
                 item.with_bytes(|text| {
                     if rest.iter().all(|(input, _)| input.score(text).is_none()) {
-                        result.insert(text, score, limits);
+                        result.push((item, score));
                     }
                 });
                 result.len() <= len_max
             });
         }
     }
-    if result.len() <= len_max { Ok(result) } else { Err(settings.memory_limit.error()) }
+    if result.len() > len_max {
+        return Err(settings.memory_limit.error());
+    }
+    SortedSet::sort(&mut result);
+    Ok(result)
 }
 
-/// Returns the union in score order, or `None` if it has over `len_max` members. Scores accumulate
-/// in a hash map, since a sorted set would reposition a member on every update.
-fn sorted_union(
-    weighted: &[(Input<'_>, f64)],
+/// Returns the union in no order. Stops early once it has over `len_max` members.
+fn union<'v>(
+    weighted: &[(Input<'v>, f64)],
     aggregate: Aggregate,
     len_max: usize,
     seed: u64,
-) -> Option<Vec<(f64, Box<[u8]>)>> {
-    let mut scores: HashMap<Box<[u8]>, f64, FixedState> =
-        HashMap::with_hasher(FixedState::with_seed(seed));
+) -> Vec<(Item<'v>, f64)> {
+    let hasher = FixedState::with_seed(seed);
+    let hash = |item: Item<'_>| item.with_bytes(|text| hasher.hash_one(text));
+    let largest = weighted.last().map_or(0, |(input, _)| input.len()).min(len_max);
+    let mut members: Vec<(Item<'v>, f64)> = Vec::with_capacity(largest);
+    let mut positions = HashTable::<usize>::with_capacity(largest);
     for (input, weight) in weighted {
         input.visit(&mut |item, score| {
             let score = aggregate.weigh(score, *weight);
-            item.with_bytes(|text| match scores.get_mut(text) {
-                Some(old) => *old = aggregate.apply(*old, score),
-                None => {
-                    scores.insert(text.into(), score);
+            let is_same =
+                |at: &usize| item.with_bytes(|text| members[*at].0.with_bytes(|old| old == text));
+            match positions.entry(hash(item), is_same, |at| hash(members[*at].0)) {
+                Entry::Occupied(at) => {
+                    let (_, old) = &mut members[*at.get()];
+                    *old = aggregate.apply(*old, score);
                 }
-            });
-            scores.len() <= len_max
+                Entry::Vacant(vacant) => {
+                    vacant.insert(members.len());
+                    members.push((item, score));
+                }
+            }
+            members.len() <= len_max
         });
     }
-    if scores.len() > len_max {
-        return None;
-    }
-    let mut members: Vec<_> = scores.into_iter().map(|(member, score)| (score, member)).collect();
-    members.sort_unstable_by(|(a, x), (b, y)| a.total_cmp(b).then_with(|| x.cmp(y)));
-    Some(members)
+    members
 }
 
 fn intersection_len(mut inputs: Vec<Input<'_>>, limit: usize) -> usize {

@@ -206,12 +206,10 @@ pub(super) fn zrangestore(call: &mut Call<'_>) -> Result<(), CmdError> {
     let mut stored = SortedSet::new();
     if let Some(set) = call.db.zset(&source)? {
         let ranks = query.ranks(set);
-        stored = SortedSet::for_len(ranks.len(), limits);
-        for (item, score) in set.iter_from(ranks.start).take(ranks.len()) {
-            item.with_bytes(|member| {
-                stored.insert(member, score, limits);
-                stored.set_member_expiry(member, set.member_expiry(member));
-            });
+        let members = Vec::from_iter(set.iter_from(ranks.start).take(ranks.len()));
+        stored = SortedSet::from_ordered(&members, limits);
+        for (item, _) in members.iter().take_while(|_| set.has_ttls()) {
+            item.with_bytes(|member| stored.set_member_expiry(member, set.member_expiry(member)));
         }
         if let Some([first, last]) = ranks_to_propagate(query.endpoints, set, &ranks) {
             call.effects.propagate([

@@ -130,6 +130,33 @@ impl SortedSet {
         set
     }
 
+    /// Builds a sorted set from distinct members in ascending order, without a search for each.
+    pub fn from_ordered(members: &[(Item<'_>, f64)], limits: &EncodingLimits) -> SortedSet {
+        let mut set = SortedSet::for_len(members.len(), limits);
+        for &(member, score) in members {
+            member.with_bytes(|member| match set.body.get_mut() {
+                Form::Packed(pack) if fits_in_pack(pack, member, limits) => {
+                    let at = pack.end();
+                    with_score_item(normalize_score(score), |score| {
+                        pack.insert(at, &[Item::of(member), score]);
+                    });
+                }
+                _ => _ = set.insert(member, score, limits),
+            });
+        }
+        set
+    }
+
+    /// Sorts members as a sorted set does.
+    pub fn sort(members: &mut [(Item<'_>, f64)]) {
+        members.sort_by(|entry, (member, score)| {
+            match entry.1.partial_cmp(score).filter(|order| order.is_ne()) {
+                Some(order) => order,
+                None => member.with_bytes(|member| order(*entry, *score, member)),
+            }
+        });
+    }
+
     /// Builds a sorted set from a pack of alternating members and scores.
     ///
     /// # Errors
@@ -342,10 +369,11 @@ impl SortedSet {
     /// The ranks of the members with scores in this range.
     pub fn ranks_by_score(&self, min: ScoreBound, max: ScoreBound) -> Range<usize> {
         match self.body.get() {
-            Form::Packed(_) => self.ranks_where(
-                |_, score| min.begins_after(score),
-                |_, score| max.ends_at_or_after(score),
-            ),
+            Form::Packed(pack) => {
+                let (at, start) =
+                    skip_while(pack, pack.start(), |_, score| min.begins_after(score));
+                start..start + skip_while(pack, at, |_, score| max.ends_at_or_after(score)).1
+            }
             Form::Large(large) => clamped_range(
                 large.tree.partition_point(|entry| min.begins_after(entry.score)),
                 large.tree.partition_point(|entry| max.ends_at_or_after(entry.score)),
@@ -356,28 +384,21 @@ impl SortedSet {
     /// The ranks of the members in this lexicographic range. Assumes that all scores are equal.
     pub fn ranks_by_lex(&self, min: LexBound<'_>, max: LexBound<'_>) -> Range<usize> {
         match self.body.get() {
-            Form::Packed(_) => self.ranks_where(
-                |member, _| member.with_bytes(|text| min.begins_after(text)),
-                |member, _| member.with_bytes(|text| max.ends_at_or_after(text)),
-            ),
+            // If they are not, the result is that of Redis's linear search.
+            Form::Packed(_) => {
+                let is_before =
+                    |(item, _): &(Item<'_>, f64)| item.with_bytes(|text| min.begins_after(text));
+                let is_within = |(item, _): &(Item<'_>, f64)| {
+                    item.with_bytes(|text| max.ends_at_or_after(text))
+                };
+                let start = self.iter().take_while(is_before).count();
+                start..start + self.iter_from(start).take_while(is_within).count()
+            }
             Form::Large(large) => clamped_range(
                 large.tree.partition_point(|entry| min.begins_after(entry.ptr.member())),
                 large.tree.partition_point(|entry| max.ends_at_or_after(entry.ptr.member())),
             ),
         }
-    }
-
-    fn ranks_where(
-        &self,
-        before: impl Fn(Item<'_>, f64) -> bool,
-        in_or_before: impl Fn(Item<'_>, f64) -> bool,
-    ) -> Range<usize> {
-        let start = self.iter().take_while(|&(member, score)| before(member, score)).count();
-        let count = self
-            .iter_from(start)
-            .take_while(|&(member, score)| in_or_before(member, score))
-            .count();
-        start..start + count
     }
 
     /// All members with their scores, ascending.
@@ -593,17 +614,37 @@ fn fits_in_pack(pack: &Pack, member: &[u8], limits: &EncodingLimits) -> bool {
 
 /// Returns the member's offset.
 fn insert_in_pack(pack: &mut Pack, member: &[u8], score: f64) -> usize {
-    let mut at = pack.start();
-    while at < pack.end() {
-        let (item, next) = pack.read(at);
-        let (other, after) = pack.read(next);
-        if order((item, score_of(other)), score, member) == Ordering::Greater {
-            break;
-        }
-        at = after;
-    }
+    let (at, _) =
+        skip_while(pack, pack.start(), |item, other| order((item, other), score, member).is_le());
     with_score_item(score, |score| pack.insert(at, &[Item::of(member), score]));
     at
+}
+
+/// Skips the members from offset `at` that satisfy `before`, which must hold for a prefix. Returns the
+/// offset after them, and their number.
+///
+/// A score with a fraction is text. Parsing it costs far more than skipping it, so most are skipped.
+#[inline]
+fn skip_while(
+    pack: &Pack,
+    mut at: usize,
+    before: impl Fn(Item<'_>, f64) -> bool,
+) -> (usize, usize) {
+    let (end, mut count) = (pack.end(), 0);
+    for stride in [8, 1] {
+        let next = |at: usize| Some(pack.skip(pack.skip(at))).filter(|at| *at < end);
+        while at < end
+            && let Some(last) = (1..stride).try_fold(at, |at, _| next(at))
+        {
+            let (member, score_at) = pack.read(last);
+            let (score, after) = pack.read(score_at);
+            if !before(member, score_of(score)) {
+                break;
+            }
+            (at, count) = (after, count + stride);
+        }
+    }
+    (at, count)
 }
 
 /// Compares an entry with `(score, member)`.
@@ -893,6 +934,11 @@ mod tests {
             }
             prop_assert_eq!(&all(set.iter()), &model);
             prop_assert_eq!(&all(set.clone().iter()), &model);
+            let mut members = Vec::from_iter(set.iter_back_from(set.len()));
+            SortedSet::sort(&mut members);
+            let rebuilt = SortedSet::from_ordered(&members, &limits(limit));
+            prop_assert_eq!(&all(rebuilt.iter()), &model);
+            prop_assert_eq!(rebuilt.as_pack().is_some(), model.len() <= limit);
             for (rank, (score, member)) in model.iter().enumerate() {
                 prop_assert_eq!(set.rank(member), Some((rank, *score)));
                 prop_assert_eq!(set.score(member), Some(*score));
