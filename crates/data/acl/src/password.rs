@@ -39,7 +39,9 @@ impl PasswordHash {
 
 impl fmt::Display for PasswordHash {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&hex::encode(self.0))
+        let mut text = [0; 64];
+        hex::encode_to_slice(self.0, &mut text).expect("two digits for each byte");
+        f.write_str(str::from_utf8(&text).expect("the digits are ASCII"))
     }
 }
 

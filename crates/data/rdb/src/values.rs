@@ -330,9 +330,10 @@ fn read_hash(
             let (triples, []) = items.as_chunks::<3>() else { return Err(CORRUPT) };
             for [field, value, at] in triples {
                 let at = at.as_int().ok_or(CORRUPT)?;
-                let field = field.to_vec();
-                let value = value.to_vec();
-                add_field(&mut hash, &field, &value, (at != 0).then_some(at), limits)?;
+                let at = (at != 0).then_some(at);
+                field.with_bytes(|field| {
+                    value.with_bytes(|value| add_field(&mut hash, field, value, at, limits))
+                })?;
             }
         }
     }

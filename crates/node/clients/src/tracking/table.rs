@@ -156,7 +156,7 @@ impl Table {
 
     /// Removes all keys.
     pub(super) fn clear(&self) {
-        for shard in &self.shards {
+        for shard in self.shards.iter().take_while(|_| self.keys() > 0) {
             let shard = std::mem::take(&mut *shard.lock());
             shard.values().flatten().for_each(|(key, readers)| self.subtract_key(key, readers));
         }

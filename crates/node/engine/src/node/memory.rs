@@ -255,7 +255,10 @@ impl Node {
         self.search.set_maxmemory(maxmemory, self.live.load().eviction_policy.is_some());
         self.persistence.pressure.set_maxmemory(maxmemory);
         self.replication.set_retention(self.live.load().retention());
-        self.housekeeping.defrag.wakeup.notify();
+        // Otherwise its thread has nothing to do, and the wakeup would cost more than the change.
+        if maxmemory > 0 || self.live.load().settings.activedefrag {
+            self.housekeeping.defrag.wakeup.notify();
+        }
     }
 
     /// Rereads the machine's properties: a container can be resized while it runs. Blocks.
