@@ -175,6 +175,7 @@ far: build test-tools
 	MS=$(or $(MS),150) $(PYTEST) -s tests/long/far_netns.py
 
 test-modules: build test-tools
+	@scripts/install.sh module-sdk
 	$(PYTEST) tests/long/public_modules.py
 
 OFFLOAD_ALL := env SLOTWARD_TIER_DIR=tier SLOTWARD_TIER_OFFLOAD_ALL=yes SLOTWARD_TIER_VALUE_MIN=0

@@ -78,8 +78,6 @@ need_test_all() {
     need shellcheck shellcheck
     need faketime faketime
     need socat socat
-    # For the Rust SDK of the example module.
-    ls /usr/lib/llvm-*/lib/libclang.so* >/dev/null 2>&1 || [ -n "${LIBCLANG_PATH:-}" ] || need clang libclang-dev
     need docker-compose docker-compose
     [ -n "${CHROMIUM:-}" ] || command -v google-chrome >/dev/null 2>&1 || need chromium "chromium fonts-liberation"
 }
@@ -123,6 +121,10 @@ page_modules() {
         npm ci --prefix crates/access/console --no-audit --no-fund --loglevel=error >/dev/null
         cp crates/access/console/package-lock.json crates/access/console/node_modules/.installed
     fi
+}
+
+need_module_sdk() {
+    ls /usr/lib/llvm-*/lib/libclang.so* >/dev/null 2>&1 || [ -n "${LIBCLANG_PATH:-}" ] || need clang libclang-dev
 }
 
 need_page() {
@@ -320,6 +322,7 @@ for part in "$@"; do
     build) need_build && apt_install ;;
     ship) need_ship && apt_install ;;
     far) need_far && apt_install ;;
+    module-sdk) need_module_sdk && apt_install ;;
     haproxy) need haproxy haproxy && apt_install ;;
     package) need_package && apt_install ;;
     test-package) need_test_package && apt_install ;;

@@ -6,7 +6,7 @@ import pytest
 
 from support import harness
 from support.command_table import Client
-from support.modules import BUILT, cargo, source_of
+from support.modules import BUILT, cargo, follow_tutorial, rust_example, source_of
 
 pytestmark = pytest.mark.timeout(1800)
 
@@ -89,6 +89,12 @@ def test_an_example_replies_as_in_redis(folder, name, protocol):
     commands = [("HELLO", protocol), *(line.split() for line in IN_SCOPE[name].split(";"))]
     ours, theirs = (client.pipeline(commands)[1:] for client in clients(folder, f"examples/lib{name}.so"))
     assert list(map(repr, ours)) == list(map(repr, theirs)) and "unknown command" not in repr(ours)
+
+
+def test_the_tutorial_in_rust_works_here_and_in_redis(start_node, start_redis):
+    options = ("--loadmodule", rust_example())
+    for server in start_node(*options), start_redis(*options):
+        follow_tutorial(server, "A command in Rust")
 
 
 def test_other_examples_fail_without_harm(folder):

@@ -10,7 +10,7 @@ import pytest
 from support import harness
 from support.command_table import Client
 from support.harness import eventually
-from support.modules import EXAMPLES, ROOT, THREADED, c_module, probe, rust_example
+from support.modules import EXAMPLES, THREADED, c_module, follow_tutorial, probe
 from support.resp import Error
 
 LIKE_REDIS = """
@@ -48,13 +48,10 @@ def test_replies_are_those_of_redis(start, start_reference, protocol, flags):
 
 
 @pytest.mark.timeout(1200)
-def test_the_tutorial_works_here_and_in_redis(start_node, start_reference):
-    options = ("--loadmodule", c_module(EXAMPLES / "samples.c"), "--loadmodule", rust_example())
-    steps = re.findall(r"^> (.+)\n(.+)$", (ROOT / "docs/start/write-a-module.md").read_text(), re.MULTILINE)
-    assert len(steps) > 6
+def test_the_tutorial_in_c_works_here_and_in_redis(start_node, start_reference):
+    options = ("--loadmodule", c_module(EXAMPLES / "samples.c"))
     for server in start_node(*options), start_reference(*options):
-        for command, expected in steps:
-            assert harness.redis_cli("-p", server.port, "--no-raw", *command.split()).strip() == expected
+        follow_tutorial(server, "A data type in C")
 
 
 def test_commands_are_reported(start):

@@ -7,6 +7,8 @@ import pathlib
 import re
 import subprocess
 
+from support import harness
+
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 EXAMPLES = ROOT / "examples/modules"
 BUILT = ROOT / "target/modules"
@@ -59,3 +61,11 @@ def header_functions():
 def rust_example():
     cargo(EXAMPLES / "rust", "build", "--offline", "--locked")
     return str(BUILT / "debug/libhswap.so")
+
+
+def follow_tutorial(server, heading):
+    section = (ROOT / "docs/start/write-a-module.md").read_text().partition(f"## {heading}")[2].partition("\n## ")[0]
+    steps = re.findall(r"^> (.+)\n(.+)$", section, re.MULTILINE)
+    assert len(steps) > 3
+    for command, expected in steps:
+        assert harness.redis_cli("-p", server.port, "--no-raw", *command.split()).strip() == expected
