@@ -119,6 +119,26 @@ def test_it_waits_for_a_slot_whose_keys_have_already_migrated(cluster):
         assert f"Deleted {KEYS:,} keys" in deletion.result()[1]
 
 
+@pytest.mark.parametrize(("option", "report"), [("--dry-run", "Found"), ("--yes", "Deleted")])
+def test_it_waits_until_a_move_is_undone(cluster, option, report):
+    source, target = cluster.master_of("b"), target_of(cluster)
+    open_slot(source, target)
+    keys = source.call("KEYS", "old:{b}*")
+    source.call("MIGRATE", HOST, target.port, "", 0, 5000, "KEYS", *keys)
+    source.call("CLUSTER", "SETSLOT", SLOT, "STABLE")
+
+    def checks():
+        return target.info("commandstats").get("cmdstat_cluster|nodes", {"calls": 0})["calls"]
+
+    with concurrent.futures.ThreadPoolExecutor() as pool:
+        before = checks()
+        deletion = pool.submit(tool, cluster.entry.address, "delete", "old:{b}*", option)
+        eventually(lambda: deletion.done() or checks() > before + 20, "the tool to wait")
+        target.call("MIGRATE", HOST, source.port, "", 0, 5000, "KEYS", *keys)
+        target.call("CLUSTER", "SETSLOT", SLOT, "STABLE")
+        assert f"{report} {KEYS // 4:,} keys" in deletion.result()[1]
+
+
 def test_a_dry_run_lists_the_keys_through_a_proxy_port_too(cluster):
     for address in (cluster.entry.address, f"{HOST}:{cluster.entry.proxy_port}"):
         out, error = tool(address, "delete", "old:{b}*", "--dry-run")

@@ -219,6 +219,8 @@ def test_a_reader_notices_a_slot_that_moves_key_by_key(start_node):
     source.call("CLUSTER", "SETSLOT", 3300, "MIGRATING", target.call("CLUSTER", "MYID"))
     source.call("MIGRATE", HOST, target.port, "{b}moves", 0, 30000)
     assert "slot 3300 is being moved key by key" in tool(source, *export, status=1)[1]
+    source.call("CLUSTER", "SETSLOT", 3300, "STABLE")
+    assert "slot 3300 is being moved key by key" in tool(source, "export", status=1)[1]
 
 
 def test_a_slot_that_moves_key_by_key_during_an_export_is_complete(start_node):
@@ -281,8 +283,8 @@ def test_a_slot_that_moves_away_and_back_during_an_export_is_noticed(start_node,
         migrate(away, home)
         assign(home, away)
         exported.append(exporting.stdout.read())
-    assert exporting.returncode == (product == "redis")
-    assert product == "redis" or names("".join(exported)) >= set(moving)
+    assert exporting.returncode == (rules != "+@all")
+    assert exporting.returncode or names("".join(exported)) >= set(moving)
 
 
 def test_shards_of_uneven_size_are_exported_together_and_once(start_node):

@@ -209,11 +209,15 @@ impl Scan {
                 let mut replies = router.read(&requests).await?;
                 let page = page_of(replies.remove(0))?;
                 self.may_list_nodes &= replies.iter().all(|nodes| nodes.error_code().is_none());
-                self.seen_migrating.extend(&match only_slot {
-                    _ if self.may_list_nodes => migrating::listed_in(&replies),
-                    Some(slot) => migrating::probe(router, &[slot]).await?,
-                    None => migrating::probe(router, &cursor.slots_up_to(&page.0)).await?,
-                });
+                match only_slot {
+                    _ if self.may_list_nodes => {
+                        self.seen_migrating.extend(&migrating::listed_in(&replies))
+                    }
+                    Some(slot) => migrating::check_by_probes(router, &[slot]).await?,
+                    None => {
+                        migrating::check_by_probes(router, &cursor.slots_up_to(&page.0)).await?
+                    }
+                }
                 page
             }
             Method::ByNode { masters, index, .. } => {

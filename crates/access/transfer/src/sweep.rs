@@ -201,6 +201,9 @@ impl Sweep {
         let router = &mut self.router;
         router.refresh().await?;
         let migrating = migrating::slots(router).await?;
+        if self.is_dry_run {
+            migrating::refuse(&migrating)?;
+        }
         router.deployment.forget_broken();
         let scans = Scan::of_slots(router, &self.selection, &self.remaining).await?;
         let slots = std::mem::take(&mut self.remaining);
@@ -212,7 +215,7 @@ impl Sweep {
         let Some(pass) = self.pass.take() else { return Ok(()) };
         // A dry run changes nothing that could be undone, and would count keys twice.
         if self.is_dry_run {
-            return Ok(());
+            return migrating::refuse(&pass.migrating);
         }
         // First, so that a failover after the checks below loses nothing.
         self.counts.unconfirmed = self.wait_for_replicas().await?;
