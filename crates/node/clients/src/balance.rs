@@ -182,6 +182,8 @@ pub struct Balancer {
     /// Each worker's total at the last call.
     totals: Vec<u64>,
     last_call: Millis,
+    /// What that call stored in [`WorkerLoad::gathered`].
+    gathered: u64,
 }
 
 impl Balancer {
@@ -195,7 +197,10 @@ impl Balancer {
             loads.push(((total - std::mem::replace(before, total)) * 1000 / elapsed_ms, index));
         }
         let (gathered_load, _) = loads[GATHERING_WORKER];
-        workers[GATHERING_WORKER].gathered.store(gathered_load, Ordering::Relaxed);
+        // The measured load includes only a part of those that have just arrived.
+        let claimed = workers[GATHERING_WORKER].gathered.load(Ordering::Relaxed);
+        self.gathered = gathered_load.max(if claimed > self.gathered { claimed } else { 0 });
+        workers[GATHERING_WORKER].gathered.store(self.gathered, Ordering::Relaxed);
         let is_saturated = gathered_load >= SATURATED_LOAD_MIN;
         workers[GATHERING_WORKER].is_saturated.store(is_saturated, Ordering::Relaxed);
         loads.sort_unstable();
