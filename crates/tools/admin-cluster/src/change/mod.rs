@@ -392,8 +392,7 @@ impl ChangeOptions {
             if after_syncs == Some(index) {
                 let checker = risks.checker(&executor.access);
                 let (done, rest) = plan.steps.split_at(index);
-                checker.wait_for_masters(rest, stall_timeout)?;
-                checker.check(done, rest)?;
+                checker.check_midway(done, rest, stall_timeout)?;
             }
             if matches!(step, Step::Move { .. }) && !std::mem::replace(&mut is_checked, true) {
                 executor.check_memory(plan)?;

@@ -16,6 +16,8 @@ use crate::apply::is_same_address;
 use crate::status::{NodeReport, Report, SentinelOptions, SentinelReport};
 
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long replicas get to be in sync again, after their master has got a new epoch.
+const REJOIN_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Checks plans against the current status.
@@ -43,9 +45,13 @@ impl RiskCheck<'_> {
         }
     }
 
-    /// Gives a failover that has begun during the plan the time to end. `check` reports one that
-    /// does not.
-    pub(super) fn wait_for_masters(&self, steps: &[Step], timeout: Duration) -> anyhow::Result<()> {
+    /// Like `check`, but gives a failover that has begun during the plan the time to end.
+    pub(super) fn check_midway(
+        &self,
+        done: &[Step],
+        steps: &[Step],
+        timeout: Duration,
+    ) -> anyhow::Result<()> {
         let deadline = Instant::now() + timeout;
         while refuse_loss_of_copy(&self.sentinels.any_report(self.access)?, steps).is_err()
             && Instant::now() < deadline
@@ -53,7 +59,15 @@ impl RiskCheck<'_> {
             stop::check()?;
             thread::sleep(POLL_INTERVAL);
         }
-        Ok(())
+        let deadline = Instant::now() + REJOIN_TIMEOUT;
+        loop {
+            let outcome = self.check(done, steps);
+            if outcome.is_ok() || Instant::now() >= deadline {
+                return outcome;
+            }
+            stop::check()?;
+            thread::sleep(POLL_INTERVAL);
+        }
     }
 
     /// Without sentinels, nothing is known about failover and nothing is refused. `done` are the
