@@ -14,7 +14,7 @@ endif
 .PHONY: help up down status failover check test test-all test-rest tests-only coverage fix fmt docs tidy clean build test-tools bench bench-guards bench-deployments bench-width \
 	growth ship package test-rules monitoring test-packages test-upgrade test-clients test-modules test-tier test-s3 conformance torture \
 	fuzz asan asan-build soak scenarios drill drill-history far test-regions test-outage test-compose test-kubernetes test-image \
-	test-partitions test-checkers test-large test-lifecycle advisories
+	test-partitions test-checkers test-large test-lifecycle test-extended advisories
 
 help:
 	@echo "make up          build, then start a cluster of 6 data nodes and 3 sentinels"
@@ -26,7 +26,7 @@ help:
 	@echo "make test-all    everything that CI runs: make test, then make test-rest"
 	@echo "make check       linters and unit tests"
 	@echo "make tests-only  process tests; T=tests/cluster ARGS='-m \"not slow\"'"
-	@echo "make coverage    line coverage of make test and make test-all"
+	@echo "make coverage    line coverage of make test and of all levels"
 	@echo "make fix         format, apply clippy's fixes, regenerate code and pages"
 	@echo
 	@echo "make ship        the optimized binary, target/slotward-shipped"
@@ -36,7 +36,7 @@ help:
 	@echo "Long suites (tests/README.md): scenarios torture conformance soak fuzz asan drill far"
 	@echo "  drill-history monitoring test-upgrade test-clients test-s3 test-packages test-partitions test-checkers"
 	@echo "  test-modules test-tier test-large test-regions test-outage test-compose test-kubernetes test-image"
-	@echo "  test-lifecycle advisories"
+	@echo "  test-lifecycle test-extended advisories"
 
 # A local cluster
 
@@ -75,6 +75,9 @@ test-rest check fix docs: test-tools
 coverage: test-tools
 	@scripts/install.sh coverage
 	cargo xtask coverage
+
+test-extended: test-tools
+	cargo xtask process-tests tests --level=extended --strict-skips
 
 tests-only: test-tools
 	cargo xtask process-tests $(or $(T),tests) $(ARGS)

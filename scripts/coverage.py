@@ -1,4 +1,4 @@
-"""Reports the line coverage of `make test` and `make test-all` from the profiles that `make coverage` has written.
+"""Reports the line coverage of `make test` and of all levels from the profiles that `make coverage` has written.
 
     .venv/bin/python scripts/coverage.py target/coverage
 
@@ -127,10 +127,10 @@ def main() -> None:
     by_all = by_unit_tests.union(by_simulator, *(file.lines for file in files))
     print_ranking(files, by_unit_tests, len(by_all), quick)
     print()
-    for name, lines in [("unit tests", by_unit_tests), ("make test", by_quick), ("make test-all", by_all)]:
+    for name, lines in [("unit tests", by_unit_tests), ("make test", by_quick), ("all levels", by_all)]:
         print(f"{name:14} {len(lines)} of {len(product)} lines: {len(lines) / len(product):.1%}")
     share = len(by_quick) / len(by_all)
-    print(f"make test reaches {share:.1%} of the lines of make test-all")
+    print(f"make test reaches {share:.1%} of the lines of all levels")
     if share < QUICK_SHARE_MIN:
         sys.exit(f"coverage: that is below {QUICK_SHARE_MIN:.0%}; add files to tests/quick.txt")
 

@@ -31,6 +31,7 @@ jobs:
           - soak
           - test-checkers
           - test-clients
+          - test-extended
           - test-large
           - test-lifecycle
           - test-modules

@@ -45,14 +45,18 @@ def start_order(item):
     return SLOW_FILES.index(file) if file in SLOW_FILES else len(SLOW_FILES)
 
 
-def quick_files():
-    """The files that `make test` runs, relative to this directory."""
-    lines = (TESTS / "quick.txt").read_text().splitlines()
+def listed_files(level):
+    """The files of the level `quick` or `extended`, relative to this directory. All others are the `rest`."""
+    lines = (TESTS / f"{level}.txt").read_text().splitlines()
     return [line for line in lines if line and not line.startswith("#")]
 
 
+def level_of(file):
+    return next((level for level in ("quick", "extended") if file in listed_files(level)), "rest")
+
+
 def pytest_addoption(parser):
-    parser.addoption("--level", choices=["quick", "rest"], help="run only the files in quick.txt, or only the others")
+    parser.addoption("--level", choices=["quick", "rest", "extended"], help="run only the files of this level")
     parser.addoption("--strict-skips", action="store_true", help="fail a test that skips for an unexpected reason")
 
 
@@ -61,11 +65,10 @@ def pytest_configure():
 
 
 def pytest_ignore_collect(collection_path, config):
-    """The other level's files are not even imported, because `make test` does not install their packages."""
+    """The other levels' files are not even imported, because `make test` does not install their packages."""
     if config.option.level is None or not collection_path.match("test_*.py"):
         return None
-    is_quick = str(collection_path.resolve().relative_to(TESTS)) in quick_files()
-    if is_quick != (config.option.level == "quick"):
+    if level_of(str(collection_path.resolve().relative_to(TESTS))) != config.option.level:
         return True
     return None
 

@@ -1,19 +1,20 @@
-"""The two levels of tests, and `--strict-skips`."""
+"""The levels of tests, and `--strict-skips`."""
 
 import subprocess
 import sys
 
 from support.harness import ROOT
-from support.selection import SLOW_FILES, TESTS, quick_files
+from support.selection import SLOW_FILES, TESTS, listed_files
 
 
 def test_the_lists_name_existing_files():
-    assert [file for file in quick_files() + SLOW_FILES if not (TESTS / file).exists()] == []
+    files = listed_files("quick") + listed_files("extended") + SLOW_FILES
+    assert [file for file in files if not (TESTS / file).exists()] == []
 
 
 def test_each_topic_has_a_quick_test():
     topics = {file.parent.name for file in TESTS.glob("*/test_*.py")} - {"long"}
-    assert topics == {file.partition("/")[0] for file in quick_files()}
+    assert topics == {file.partition("/")[0] for file in listed_files("quick")}
 
 
 def test_only_expected_skips_pass(tmp_path):

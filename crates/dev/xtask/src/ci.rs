@@ -1,6 +1,6 @@
 //! The stages of `make check`, `make test` and `make test-rest`, in their order.
 //!
-//! `test` and `test_rest` together run every check exactly once.
+//! `test` and `test_rest` together run every check exactly once, except for `tests/extended.txt`.
 
 use crate::process_tests::{self, Level};
 use crate::stages::Stages;

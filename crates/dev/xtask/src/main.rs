@@ -31,7 +31,7 @@ Usage: cargo xtask COMMAND
   process-tests  build, then run pytest with the given arguments
   test           unit tests and the quick process tests
   test-rest      every other check: linters, simulator, remaining process tests
-  coverage       line coverage of both levels of tests
+  coverage       line coverage of all levels of tests
   soak           every test, with random seeds and real timing
   sim            simulate the control plane (`cargo xtask sim --help`)
   sim --raft N   simulate the real Raft with N seeds

@@ -10,7 +10,7 @@ use crate::walk::root;
 /// pytest's exit status if its arguments select no test.
 const NO_TESTS: i32 = 5;
 
-/// One of the two parts of the process tests. `tests/quick.txt` divides them.
+/// The levels of the process tests that CI runs. `tests/README.md` describes them.
 #[derive(Clone, Copy)]
 pub(crate) enum Level {
     Quick,
